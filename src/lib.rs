@@ -55,6 +55,7 @@ macro_rules! open_to_simulator {
 mod api;
 mod client;
 mod clock;
+mod config;
 mod entropy;
 mod error;
 mod node;
@@ -62,6 +63,7 @@ mod node;
 #[allow(unreachable_pub)]
 mod protocol;
 mod sync;
+mod system;
 pub mod testing;
 
 #[cfg(test)]
@@ -91,11 +93,11 @@ pub use api::lock::semaphore::Semaphore;
 pub use api::lock::set::MutexAll;
 pub use api::once::{JobResult, JobStatus, Once, OnceJob, Skipped};
 pub use api::redlock::Redlock;
+pub use config::node::{NodeConfig, Nodes};
 pub use error::{
     AcquireError, BootstrapError, ConnectError, ExtendError, Held, InspectError, ProclaimError, ReleaseError,
     RunError, SettingsError, ValidityError,
 };
-pub use node::redis::{NodeConfig, Nodes};
 pub use protocol::fence::FencingToken;
 pub use protocol::marker_recovery::FencingAfterDataLoss;
 pub use protocol::report::{NodeReport, Report};

@@ -3,13 +3,12 @@
 #[cfg(feature = "blocking")]
 pub mod blocking;
 pub(crate) mod builder;
+mod connect;
 pub(crate) mod diagnose;
 pub(crate) mod election;
 pub(crate) mod lock;
 pub(crate) mod once;
 pub(crate) mod redlock;
 mod setters;
-mod settings;
-pub(crate) mod typed;
 mod verbs;
 mod work;

@@ -3,6 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `context.rs` | the nodes, the clock and random numbers. Asks all nodes a question |
+//! | `first_connections.rs` | what `connect` waits for |
 //! | `script_check.rs` | finds out whether the nodes run the scripts of a lock |
 //! | `queue.rs` | callers of one client that want the same lock wait here |
 //! | `renewals.rs` | one task that wakes all held locks when they are due |
@@ -36,6 +37,7 @@ use crate::protocol::settings::{LockConfig, LockOptions};
 pub(crate) mod acquire;
 pub(crate) mod active_claim;
 pub(crate) mod context;
+pub(crate) mod first_connections;
 pub(crate) mod queue;
 pub(crate) mod recovery;
 pub(crate) mod registry;

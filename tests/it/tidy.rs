@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// A layer, its files under `src/`, and the modules of this crate that it may use.
-const LAYERS: [(&str, &[&str], &[&str]); 4] = [
+const LAYERS: [(&str, &[&str], &[&str]); 6] = [
     ("protocol", &["protocol"], &["protocol"]),
-    ("node", &["node"], &["node", "protocol", "clock", "entropy", "monitoring", "sync"]),
+    ("system calls", &["system.rs"], &[]),
+    ("configuration", &["config"], &["config", "protocol", "system"]),
+    ("node", &["node"], &["node", "config", "protocol", "clock", "entropy", "monitoring", "sync", "system"]),
     ("errors", &["error.rs"], &["protocol"]),
     (
         "client",
@@ -73,7 +75,7 @@ fn layers_use_only_lower_layers() {
 /// wrong file.
 #[test]
 fn no_files_import_each_other() {
-    let paths = files(&["api", "client", "node", "protocol", "testing"]);
+    let paths = files(&["api", "client", "config", "node", "protocol", "testing"]);
     let texts = paths.iter().map(|path| (module(path), code(path)));
     let texts: BTreeMap<String, String> = texts
         .map(|(module, lines)| (module, lines.into_iter().map(|(_, line)| line + "\n").collect()))

@@ -47,8 +47,8 @@ use self::thread::BackgroundThread;
 use crate::api::builder::RedlockBuilder;
 use crate::api::diagnose::Diagnosis;
 use crate::api::redlock;
+use crate::config::node::Nodes;
 use crate::error::{BootstrapError, ConnectError};
-use crate::node::redis::Nodes;
 use crate::protocol::report::Report;
 
 /// A client for synchronous code: see the [module](self). Cheap to clone; all clones share their connections.
@@ -66,7 +66,7 @@ impl Redlock {
     ///
     /// See [`ConnectError`].
     pub fn connect(nodes: impl Into<Nodes>) -> Result<Redlock, ConnectError> {
-        RedlockBuilder::new().nodes(nodes).connect_blocking()
+        redlock::Redlock::builder().nodes(nodes).connect_blocking()
     }
 
     /// Returns a client for another namespace. See [`Redlock::namespace`](crate::Redlock::namespace).

@@ -5,13 +5,13 @@ mod connect;
 mod init;
 mod jobs;
 mod messages;
+#[path = "../../config/names.rs"]
+mod names;
 mod operator;
 mod permits;
 mod settings;
 mod signals;
 mod terminal;
-#[path = "../../api/typed.rs"]
-mod typed;
 mod watchdog;
 
 use std::cell::Cell;

@@ -10,7 +10,7 @@ use redlock_quorum::RedlockBuilder;
 
 use crate::CommandError;
 use crate::messages::warn;
-use crate::typed::{NAMES, NODES, check_name, misspelled_variables};
+use crate::names::{NAMES, NODES, check_name, misspelled_variables};
 
 /// Used if neither `--config` nor `REDLOCK_NODES` is set.
 const DEFAULT_FILE: &str = "/etc/redlock.toml";

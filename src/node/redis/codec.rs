@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::{ServerError, Value as Wire};
 
-use super::connection::Writer;
+use super::transport::connection::Writer;
 use crate::protocol::command::{
     Answer, Command, Intent, Key, KeyState, MarkerReport, NodeAnswer, NotifyNext, Proclamation, Refusal,
     Unknown, Value,

@@ -11,8 +11,9 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::{NodeConfig, NodeContext, RedisNode, Target, Timeouts};
+use super::{NodeContext, RedisNode, Target, Timeouts};
 use crate::clock::SystemClock;
+use crate::config::node::NodeConfig;
 use crate::harness::clock::{Clock, TRUE_RATE, time_of};
 use crate::harness::{PROMPT, Server, promptly, until};
 use crate::node::{Listener, Node, NodeEvents, ReplySender};

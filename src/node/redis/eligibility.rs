@@ -32,9 +32,9 @@ use redis::{Cmd, InfoDict, Value as Wire};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::address::Target;
+use super::address::target::Target;
 use super::codec::{refusal, settings_in_words};
-use super::connection::field;
+use super::transport::connection::field;
 use crate::clock::{Clock, sleep_until};
 use crate::monitoring;
 use crate::node::{ServerInfo, StoredSettings};

@@ -2,22 +2,18 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `sentinels.rs` | how many Sentinels an address lists, and whether they are one group |
-//! | `system.rs` | reads files and resolves host names, without tokio's blocking pool |
-//! | `address.rs`, `login.rs`, `tls.rs` | the configured nodes: their addresses, logins and certificates |
-//! | `connection.rs` | sends and receives bytes, in the wire format of Redis |
+//! | `address/` | the checked settings of a node |
+//! | `timeouts.rs` | how long a node may take |
+//! | `transport/` | one connection: bytes, TLS and the handshake |
 //! | `codec.rs`, `scripts/` | encodes commands and decodes replies. The server runs the Lua scripts |
 //! | `messages.rs` | what the server sends by itself: a lock is free, or a key was changed |
 //! | `eligibility.rs` | whether the server can vote |
-//! | `handshake.rs` | connects, logs in, and finds out what the server allows |
-//! | `cluster.rs` | reads how a Redis Cluster divides the keys between its servers |
-//! | `directory.rs` | asks Sentinels or the members of a cluster which server is the master |
-//! | `votes.rs` | makes all clients of a cluster use the same number of votes |
-//! | `discovery.rs` | finds the server of a node: asks Sentinels or the members of a cluster, and connects to it |
+//! | `topology/` | finds the master, with Sentinels or in a Redis Cluster |
 //! | `pipeline.rs` | writes the commands, many at once, and matches the replies to them |
+//! | `mailbox.rs` | passes requests from any thread to the task |
+//! | `state.rs` | whether the node is connected |
+//! | `owners.rs` | gives each server one vote, even if several nodes lead to it |
 //! | `task.rs` | the task of a node: connects, sends commands, receives replies, and connects again |
-//!
-//! Each file uses only files above it.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,9 +25,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use self::eligibility::NodeEligibility;
+use self::mailbox::Mailbox;
 use self::messages::{Notifications, Watched};
+use self::owners::ServerOwners;
 use self::pipeline::{CommandRequest, NodeRequest};
-use self::task::{Mailbox, NodeTask, Peer, ServerOwners};
+use self::state::Peer;
+use self::task::NodeTask;
+use self::topology::{cluster, discovery};
 use crate::clock::{Clock, sleep_until};
 use crate::node::{ConnectedFuture, Facts, FactsFuture, Node, NodeEvents, ReplySender, Watcher};
 use crate::protocol::command::{Command, HashTag, Key, NodeIndex, Unknown, Value, Waiter};
@@ -39,31 +39,24 @@ use crate::protocol::session::Session;
 use crate::protocol::time::Instant;
 
 mod address;
-mod cluster;
 mod codec;
 #[cfg(all(test, unix))]
 mod conformance;
-mod connection;
-mod directory;
-mod discovery;
 mod eligibility;
-mod handshake;
-mod login;
+mod mailbox;
 mod messages;
+mod owners;
 mod pipeline;
-mod sentinels;
-mod system;
+mod state;
 mod task;
-#[cfg(feature = "tls")]
-mod tls;
-mod votes;
+mod timeouts;
+mod topology;
+mod transport;
 
-pub use self::address::{NodeConfig, Nodes};
-pub(crate) use self::address::{PasswordFiles, Target, Timeouts, check_connect_timeout};
+pub(crate) use self::address::target::Target;
 pub(crate) use self::eligibility::SharedVoters;
-#[cfg(all(feature = "serde", feature = "tls"))]
-pub(crate) use self::system::read_file;
-pub(crate) use self::task::ConnectionState;
+pub(crate) use self::state::ConnectionState;
+pub(crate) use self::timeouts::Timeouts;
 
 /// A handle to the task of one node.
 pub(crate) struct RedisNode {

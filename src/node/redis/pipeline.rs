@@ -11,14 +11,14 @@ use redis::{Cmd, PushInfo, Value as Wire};
 use tokio::sync::oneshot;
 use tokio::time::Instant as Timer;
 
-use super::cluster::name_open_slot;
 use super::codec::{
     BatchKind, DecodedBatch, DecodedReply, ScriptCall, ServerNames, WaitListAccess, decode, decode_batch,
     encode, encode_batch, is_unknown_script,
 };
-use super::connection::{BadReply, MALFORMED, Writer};
-use super::handshake::Link;
 use super::messages::{Notifications, Watch, Watched};
+use super::topology::cluster::name_open_slot;
+use super::transport::connection::{BadReply, MALFORMED, Writer};
+use super::transport::handshake::Link;
 use crate::clock::Clock;
 use crate::node::ReplySender;
 use crate::protocol::command::{Answer, Command, Key, NodeAnswer, Refusal, Unknown};

@@ -23,31 +23,33 @@
 //!
 //! Clients need not choose the same vote. Each vote has its own keys and its own marker, so any two majorities still have one in common.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
-use std::task::{Poll, Waker};
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant as Timer, sleep, sleep_until, timeout_at};
 
-use super::address::{Target, Timeouts};
-use super::connection::BadReply;
-use super::discovery::{ConfirmedMaster, Established, establish};
+use super::address::target::Target;
 use super::eligibility::NodeEligibility;
-use super::handshake::Link;
+use super::mailbox::{Abandoned, Mailbox};
 use super::messages::{Notifications, Watched};
+use super::owners::ServerOwners;
 use super::pipeline::{CommandPipeline, CommandRequest, NodeRequest, Processed, ReplyReader, Sent};
+use super::state::{ConnectionState, Peer};
+use super::timeouts::Timeouts;
+use super::topology::discovery::{ConfirmedMaster, Established, establish};
+use super::transport::connection::BadReply;
+use super::transport::handshake::Link;
 use crate::clock::Clock;
 use crate::monitoring;
-use crate::protocol::command::{Answer, Command, Refusal, SHARED_MASTER_REMEDY, Unknown};
+use crate::protocol::command::{SHARED_MASTER_REMEDY, Unknown};
 use crate::protocol::session::{SentCommand, Session};
 use crate::protocol::settings::Backoff;
 use crate::protocol::time::Instant;
-use crate::sync::lock;
 
 /// The pauses between attempts to connect. A holder must find out within two seconds that a restarted node lost its keys:
 /// see `protocol/restart_check.rs`.
@@ -489,245 +491,5 @@ async fn let_other_tasks_run() {
 impl Drop for NodeTask {
     fn drop(&mut self) {
         self.mailbox.close(self.pipeline.take());
-    }
-}
-
-/// The requests to the task of a node. Any thread can submit them, even after the runtime of the task has ended.
-///
-/// One `Mutex` protects the whole state. So each request is either taken by the task, or processed by the thread that
-/// submits it.
-pub(super) struct Mailbox(Mutex<MailboxState>);
-
-enum MailboxState {
-    Open {
-        requests: Vec<NodeRequest>,
-        /// Set while the task waits for requests.
-        task: Option<Waker>,
-        is_abandoned: bool,
-    },
-    /// The runtime has dropped the task. Guards that are dropped later release their locks on its last connection.
-    Closed(Option<Box<CommandPipeline>>),
-}
-
-/// No handle to the node is left, so no more requests will come.
-pub(super) struct Abandoned;
-
-impl Mailbox {
-    pub(super) fn new() -> Self {
-        Mailbox(Mutex::new(MailboxState::Open { requests: Vec::new(), task: None, is_abandoned: false }))
-    }
-
-    /// Passes a request to the task. If the task has ended, only releases are still sent, and no reply is read.
-    pub(super) fn submit(&self, request: NodeRequest) {
-        let mut state = lock(&self.0);
-        match &mut *state {
-            MailboxState::Open { requests, task, .. } => {
-                requests.push(request);
-                let task = task.take();
-                drop(state);
-                task.into_iter().for_each(Waker::wake);
-            }
-            MailboxState::Closed(connection) => {
-                if let Some(pipeline) = connection {
-                    pipeline.send_last_releases(std::slice::from_ref(&request));
-                }
-                // Unlock first: when the claim gets its answer, it may submit a release at once.
-                drop(state);
-                match request {
-                    NodeRequest::Command(CommandRequest { command, reply, .. })
-                        if !matches!(command, Command::Release { .. }) =>
-                    {
-                        reply.answer(Answer::Unknown(Unknown::Refused(Refusal::RuntimeEnded)));
-                    }
-                    // The drop reports that the answer is missing.
-                    request => drop(request),
-                }
-            }
-        }
-    }
-
-    /// Makes the task read the clock. After a suspend of the machine, its timers are late.
-    pub(super) fn wake(&self) {
-        if let MailboxState::Open { task, .. } = &mut *lock(&self.0) {
-            task.take().into_iter().for_each(Waker::wake);
-        }
-    }
-
-    /// The last `RedisNode` was dropped.
-    pub(super) fn abandon(&self) {
-        if let MailboxState::Open { task, is_abandoned, .. } = &mut *lock(&self.0) {
-            *is_abandoned = true;
-            task.take().into_iter().for_each(Waker::wake);
-        }
-    }
-
-    /// Waits for requests, and appends them to `waiting`.
-    pub(super) async fn receive(&self, waiting: &mut Vec<NodeRequest>) -> Result<(), Abandoned> {
-        poll_fn(|context| match &mut *lock(&self.0) {
-            MailboxState::Open { requests, .. } if !requests.is_empty() => {
-                waiting.append(requests);
-                Poll::Ready(Ok(()))
-            }
-            MailboxState::Open { task, is_abandoned: false, .. } => {
-                *task = Some(context.waker().clone());
-                Poll::Pending
-            }
-            MailboxState::Open { .. } | MailboxState::Closed(_) => Poll::Ready(Err(Abandoned)),
-        })
-        .await
-    }
-
-    /// Appends the requests that have already arrived to `waiting`.
-    pub(super) fn take(&self, waiting: &mut Vec<NodeRequest>) {
-        if let MailboxState::Open { requests, .. } = &mut *lock(&self.0) {
-            waiting.append(requests);
-        }
-    }
-
-    /// Closes the mailbox when the task ends. Sends the releases that are not written yet. Otherwise,
-    /// the locks would stay until their ttl ends.
-    pub(super) fn close(&self, mut connection: Option<Box<CommandPipeline>>) {
-        let mut state = lock(&self.0);
-        let MailboxState::Open { requests, .. } = &mut *state else { return };
-        let mut waiting = std::mem::take(requests);
-        let in_flight = connection.as_mut().map(|pipeline| {
-            waiting.append(&mut pipeline.waiting);
-            pipeline.unsubscribe();
-            pipeline.send_last_releases(&waiting);
-            std::mem::take(&mut pipeline.sent)
-        });
-        *state = MailboxState::Closed(connection);
-        // Unlock first: see `submit`.
-        drop(state);
-        drop((waiting, in_flight));
-    }
-}
-
-/// The state of the connection.
-#[derive(Clone, Debug)]
-pub(crate) enum ConnectionState {
-    /// The first attempt to connect is running.
-    Connecting,
-    Up(Peer),
-    Down(String),
-    /// The server was reached, but it can never vote. The task keeps trying, because the address may lead to another
-    /// server later. The second vote on a master of a Redis Cluster has this state, too, although it stays connected.
-    Unfit(String),
-}
-
-impl ConnectionState {
-    /// Waits for the end of the first attempt to connect. Returns whether it was successful.
-    pub(crate) async fn first_attempt_succeeds(state: &mut watch::Receiver<ConnectionState>) -> bool {
-        match state.wait_for(|state| !matches!(state, ConnectionState::Connecting)).await {
-            Ok(state) => matches!(*state, ConnectionState::Up(_)),
-            Err(_) => false,
-        }
-    }
-
-    /// Returns why the node is not connected, as text for users.
-    pub(crate) fn reason(&self) -> Option<String> {
-        match self {
-            ConnectionState::Connecting => Some("still connecting".to_owned()),
-            ConnectionState::Up(_) => None,
-            ConnectionState::Down(reason) | ConnectionState::Unfit(reason) => Some(reason.clone()),
-        }
-    }
-
-    /// Returns `true` if the server was reached, but can never vote.
-    pub(crate) fn is_unfit(&self) -> bool {
-        matches!(self, ConnectionState::Unfit(_))
-    }
-}
-
-/// What diagnostics need to know about the connected server.
-#[derive(Clone, Debug)]
-pub(crate) struct Peer {
-    /// The address that the Sentinels or the members of a cluster have named. `None` if the server has a fixed address.
-    pub(super) address: Option<Arc<str>>,
-    /// The server is the only master of a Redis Cluster.
-    pub(super) is_only_master: bool,
-    /// The last reason why the server could not vote. It is kept when the server can vote again.
-    pub(super) why: Arc<str>,
-    pub(super) contradicting_setting: Option<Arc<str>>,
-    pub(super) cannot_notify_because: Option<&'static str>,
-}
-
-/// The node that counts for each connected server, by `run_id`. A server that is configured under two addresses has only
-/// one vote.
-#[derive(Default)]
-pub(crate) struct ServerOwners(watch::Sender<BTreeMap<String, Target>>);
-
-impl ServerOwners {
-    /// Assigns the server to a node. If it belongs to another node, returns that node.
-    fn claim(&self, run_id: &str, node: &Target) -> Option<Target> {
-        let mut other = None;
-        self.0.send_modify(|owners| {
-            let owner = owners.entry(run_id.to_owned()).or_insert_with(|| node.clone());
-            other = (owner.name() != node.name()).then(|| owner.clone());
-        });
-        other
-    }
-
-    /// Frees the server, if it belongs to this node.
-    fn remove(&self, run_id: &str, node: &Target) {
-        self.0.send_modify(|owners| owners.retain(|id, owner| id != run_id || owner.name() != node.name()));
-    }
-
-    /// Completes when the server no longer belongs to this node.
-    async fn is_left_by(&self, run_id: &str, node: &Target) {
-        let mut owners = self.0.subscribe();
-        let _ = owners
-            .wait_for(|owners| owners.get(run_id).is_none_or(|owner| owner.name() != node.name()))
-            .await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::node::{Listener, ReplySender};
-    use crate::protocol::command::{Key, NodeAnswer, NodeIndex};
-    use crate::protocol::round::RoundId;
-
-    fn request(reply: ReplySender) -> NodeRequest {
-        NodeRequest::Command(CommandRequest::new(Command::Inspect { key: Key::of_lock("", b"k") }, reply))
-    }
-
-    /// Submits another request as soon as it receives an answer, as a claim does.
-    struct Caller(Arc<Mailbox>, Mutex<Vec<Answer>>);
-
-    impl Listener for Caller {
-        fn receive(self: Arc<Self>, _: RoundId, _: NodeIndex, answer: NodeAnswer) {
-            self.0.submit(request(ReplySender::ignored()));
-            lock(&self.1).push(answer.reply);
-        }
-    }
-
-    #[tokio::test]
-    async fn requests_before_and_after_the_end_of_the_task_are_answered() {
-        let mailbox = Arc::new(Mailbox::new());
-        let claim = Arc::new(Caller(mailbox.clone(), Mutex::default()));
-        let submit = || mailbox.submit(request(ReplySender::new(claim.clone(), RoundId(0), 0)));
-        submit();
-        mailbox.close(None);
-        submit();
-        let refused = Unknown::Refused(Refusal::RuntimeEnded);
-        assert_eq!(*lock(&claim.1), [Unknown::ConnectionLost, refused].map(Answer::Unknown));
-    }
-
-    #[tokio::test]
-    async fn task_receives_all_requests_before_it_is_abandoned() {
-        let (mailbox, mut received) = (Arc::new(Mailbox::new()), Vec::new());
-        let sender = mailbox.clone();
-        let sending = tokio::spawn(async move {
-            sender.submit(request(ReplySender::ignored()));
-            sender.submit(request(ReplySender::ignored()));
-            sender.abandon();
-        });
-        assert!(mailbox.receive(&mut received).await.is_ok());
-        sending.await.expect("no panic");
-        mailbox.take(&mut received);
-        assert_eq!(received.len(), 2);
-        assert!(mailbox.receive(&mut received).await.is_err());
     }
 }

@@ -2,7 +2,7 @@
 #![no_main]
 
 #[allow(dead_code, unreachable_pub)]
-#[path = "../../../src/node/redis/connection.rs"]
+#[path = "../../../src/node/redis/transport/connection.rs"]
 mod connection;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

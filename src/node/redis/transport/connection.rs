@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant as Timer;
 
 /// A byte stream: TCP, a Unix socket or TLS.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
@@ -30,7 +30,7 @@ const MOST_MESSAGES: usize = 1024 * 1024;
 
 const TOO_MANY_MESSAGES: BadReply = BadReply("sent more than 1 MiB of messages without a reply");
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: Box<dyn Stream>,
     outgoing: Vec<u8>,
     /// The number of bytes in `outgoing` that are already sent.
@@ -46,7 +46,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn over(stream: impl Stream + 'static) -> Self {
+    pub(crate) fn over(stream: impl Stream + 'static) -> Self {
         let stream = Box::new(stream);
         let (outgoing, incoming) = (Vec::new(), vec![0; ROOM]);
         Connection {
@@ -63,12 +63,12 @@ impl Connection {
     }
 
     /// The write buffer. The next [`exchange`](Self::exchange) sends what is appended here.
-    pub(super) fn outgoing(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn outgoing(&mut self) -> &mut Vec<u8> {
         &mut self.outgoing
     }
 
     /// Returns `true` if some bytes are not sent yet.
-    pub(super) fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.sent < self.outgoing.len()
     }
 
@@ -82,7 +82,7 @@ impl Connection {
     /// # Cancel safety
     ///
     /// If the future is dropped, no bytes are lost. The next call continues.
-    pub(super) async fn exchange(&mut self) -> io::Result<()> {
+    pub(crate) async fn exchange(&mut self) -> io::Result<()> {
         poll_fn(|context| self.poll_exchange(context)).await
     }
 
@@ -96,7 +96,7 @@ impl Connection {
     }
 
     /// Sends as much as is possible without waiting. The next [`exchange`](Self::exchange) reports a lost connection.
-    pub(super) fn send_what_can_be_sent(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn send_what_can_be_sent(&mut self, context: &mut Context<'_>) {
         let _ = self.poll_send(context);
     }
 
@@ -152,7 +152,7 @@ impl Connection {
     }
 
     /// Returns when the first part of an incomplete reply or message arrived. `None` if nothing is incomplete.
-    pub(super) fn incomplete_since(&self) -> Option<Timer> {
+    pub(crate) fn incomplete_since(&self) -> Option<Timer> {
         self.incomplete_since
     }
 
@@ -161,7 +161,7 @@ impl Connection {
     /// # Errors
     ///
     /// If the server sent something that no honest server sends. The connection must then be closed.
-    pub(super) fn next_reply(&mut self) -> Result<Option<Wire>, BadReply> {
+    pub(crate) fn next_reply(&mut self) -> Result<Option<Wire>, BadReply> {
         let unread = &self.incoming[self.begin..self.end];
         let reply = if unread.is_empty() { None } else { self.reader.read(unread)? };
         let Some((reply, length)) = reply else {
@@ -178,35 +178,35 @@ impl Connection {
 }
 
 /// Appends commands to a buffer.
-pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
+pub(crate) struct Writer<'a>(pub(crate) &'a mut Vec<u8>);
 
 impl Writer<'_> {
     /// Begins a command. `parts` includes its name.
-    pub(super) fn command(&mut self, parts: usize) {
+    pub(crate) fn command(&mut self, parts: usize) {
         self.header(b'*', parts);
     }
 
     /// Writes one part of a command.
-    pub(super) fn part(&mut self, bytes: &[u8]) {
+    pub(crate) fn part(&mut self, bytes: &[u8]) {
         self.header(b'$', bytes.len());
         self.write_raw(bytes);
         self.write_raw(END);
     }
 
     /// Writes bytes that are already in the wire format.
-    pub(super) fn write_raw(&mut self, bytes: &[u8]) {
+    pub(crate) fn write_raw(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
 
     /// Writes one part that consists of several pieces.
-    pub(super) fn parts(&mut self, pieces: &[&[u8]]) {
+    pub(crate) fn parts(&mut self, pieces: &[&[u8]]) {
         self.header(b'$', pieces.iter().map(|piece| piece.len()).sum());
         pieces.iter().for_each(|piece| self.write_raw(piece));
         self.write_raw(END);
     }
 
     /// Writes a number as one part.
-    pub(super) fn number(&mut self, number: u64) {
+    pub(crate) fn number(&mut self, number: u64) {
         self.part(decimal(number, &mut [0; 20]));
     }
 
@@ -246,23 +246,23 @@ fn decimal(mut number: u64, digits: &mut [u8; 20]) -> &[u8] {
 
 /// Why the connection must be closed after a reply.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct BadReply(pub(super) &'static str);
+pub(crate) struct BadReply(pub(crate) &'static str);
 
-pub(super) const MALFORMED: BadReply = BadReply("does not speak the protocol of Redis");
+pub(crate) const MALFORMED: BadReply = BadReply("does not speak the protocol of Redis");
 
 const TOO_LONG: BadReply = BadReply("sent a reply of more than 1 MiB");
 
 const TOO_MANY_PARTS: BadReply = BadReply("sent a reply with more than 20000 parts");
 
 /// The values of this library are short. The longest honest reply is the one to `INFO`, with a few kilobytes.
-pub(super) const LONGEST_REPLY: usize = 1024 * 1024;
+pub(crate) const LONGEST_REPLY: usize = 1024 * 1024;
 
 /// The longest honest list is the reply to `CLUSTER SLOTS`, if the slots are divided into hundreds of ranges.
 const MOST_PARTS: usize = 20_000;
 
 /// Reads replies. Remembers how far an incomplete reply was read, so that no byte is searched twice.
 #[derive(Default)]
-pub(super) struct Reader {
+pub(crate) struct Reader {
     /// Where the next part begins, with a line that contains its length.
     at: usize,
     /// The current line does not end before this position.
@@ -275,7 +275,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Returns the first reply in `bytes`, and its length. Returns `None` if the reply is incomplete. The next call
     /// must then pass the same bytes again, followed by the new ones.
-    pub(super) fn read(&mut self, bytes: &[u8]) -> Result<Option<(Wire, usize)>, BadReply> {
+    pub(crate) fn read(&mut self, bytes: &[u8]) -> Result<Option<(Wire, usize)>, BadReply> {
         let usual = match bytes {
             [b'+', b'O', b'K', b'\r', b'\n', ..] => Some((Wire::Okay, 5)),
             [b'_', b'\r', b'\n', ..] => Some((Wire::Nil, 3)),
@@ -352,7 +352,7 @@ fn count(line: &[u8]) -> Result<Option<usize>, BadReply> {
 }
 
 /// Returns a field of the reply to `HELLO`, `CONFIG GET` or `SENTINEL MASTER`.
-pub(super) fn field(hello: &Wire, name: &str) -> Option<String> {
+pub(crate) fn field(hello: &Wire, name: &str) -> Option<String> {
     let text = |value: &Wire| redis::from_redis_value_ref::<String>(value).ok();
     let mut fields = hello.as_map_iter()?;
     fields.find(|(field, _)| text(field).as_deref() == Some(name)).and_then(|(_, value)| text(value))
@@ -369,8 +369,8 @@ mod tests {
     use proptest::sample::select;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
-    use super::super::codec::tests::any_reply;
     use super::*;
+    use crate::node::redis::codec::tests::any_reply;
     use crate::random;
 
     #[tokio::test]

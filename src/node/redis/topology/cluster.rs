@@ -2,13 +2,14 @@
 
 use redis::Value as Wire;
 
-use super::address::{Address, Target};
-use super::connection::field;
+use crate::node::redis::address::lookup::Address;
+use crate::node::redis::address::target::Target;
+use crate::node::redis::transport::connection::field;
 use crate::protocol::command::Refusal;
 
 /// The servers of all slots, as one member of the cluster reports them in `CLUSTER SLOTS`.
 #[derive(Debug, PartialEq)]
-pub(super) struct SlotMap(Vec<SlotRange>);
+pub(crate) struct SlotMap(Vec<SlotRange>);
 
 #[derive(Debug, PartialEq)]
 struct SlotRange {
@@ -20,29 +21,29 @@ struct SlotRange {
 
 /// A server of the cluster.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Member {
+pub(crate) struct Member {
     /// Random, and stays the same after a restart.
-    pub(super) id: String,
-    pub(super) address: Address,
+    pub(crate) id: String,
+    pub(crate) address: Address,
     /// The text that `MOVED` contains for this server.
-    pub(super) announced: String,
+    pub(crate) announced: String,
 }
 
 impl SlotMap {
     /// Reads the reply of the member at the address `asked`. Returns `None` if it has another form.
-    pub(super) fn read(reply: &Wire, asked: &Address) -> Option<Self> {
+    pub(crate) fn read(reply: &Wire, asked: &Address) -> Option<Self> {
         let ranges = reply.as_sequence()?.iter().map(|range| SlotRange::read(range, asked));
         ranges.collect::<Option<_>>().map(SlotMap)
     }
 
     /// Returns the servers of a slot, with the master first. Empty if no server has the slot.
-    pub(super) fn servers_of(&self, slot: u16) -> &[Member] {
+    pub(crate) fn servers_of(&self, slot: u16) -> &[Member] {
         let range = self.0.iter().find(|range| (range.first..=range.last).contains(&slot));
         range.map_or(&[], |range| &range.servers)
     }
 
     /// Returns all masters that have slots. Only these take part in failovers.
-    pub(super) fn masters(&self) -> Vec<&Member> {
+    pub(crate) fn masters(&self) -> Vec<&Member> {
         let mut masters: Vec<&Member> = Vec::new();
         for master in self.0.iter().filter_map(|range| range.servers.first()) {
             if !masters.contains(&master) {
@@ -88,7 +89,7 @@ impl Member {
 
 /// Returns the server that has the key, if another member has refused a command for this reason:
 /// `MOVED 2639 10.0.0.1:6379`.
-pub(super) fn moved_to(reply: &Wire) -> Option<&str> {
+pub(crate) fn moved_to(reply: &Wire) -> Option<&str> {
     match reply {
         Wire::ServerError(error) if error.code() == "MOVED" => error.details()?.split(' ').nth(1),
         _ => None,
@@ -97,7 +98,7 @@ pub(super) fn moved_to(reply: &Wire) -> Option<&str> {
 
 /// Returns the server to which `source` is moving the slot of a key that it does not have: `ASK 2639 10.0.0.1:6379`. This server may
 /// not have any slot yet, so the [`SlotMap`] may not know it.
-pub(super) fn importing_server(reply: &Wire, source: &Address) -> Option<Address> {
+pub(crate) fn importing_server(reply: &Wire, source: &Address) -> Option<Address> {
     let Wire::ServerError(error) = reply else { return None };
     let (host, port) =
         error.details().filter(|_| error.code() == "ASK")?.split(' ').nth(1)?.rsplit_once(':')?;
@@ -106,7 +107,7 @@ pub(super) fn importing_server(reply: &Wire, source: &Address) -> Option<Address
 }
 
 /// Adds the slot of a node to a refusal that concerns it. `TRYAGAIN` does not name the slot.
-pub(super) fn name_open_slot(refusal: &mut Refusal, node: &Target) {
+pub(crate) fn name_open_slot(refusal: &mut Refusal, node: &Target) {
     if let Refusal::OpenSlot(slot) = refusal {
         *slot = node.cluster_part().map(|part| part.tag.slot());
     }

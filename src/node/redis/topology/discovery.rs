@@ -14,7 +14,7 @@
 //! no other: `SENTINEL FAILOVER` needs no votes. The others learn about it when the network works again. Until then, this Sentinel
 //! alone names the new master. What a Sentinel reports about the others is no replacement: they may answer its pings
 //! before they know what it knows, and `CKQUORUM` counts them until `down-after-milliseconds` has passed. Sentinels
-//! that have split into groups report too small a size, so all [listed](super::sentinels) ones count, even if they are silent.
+//! that have split into groups report too small a size, so all [listed](crate::node::redis::address::sentinels) ones count, even if they are silent.
 //!
 //! **Redis Cluster:** enough is `(N - 1) / 2` of the `N - 1` other masters. A replica needs the votes of more than half of all masters, so at least one
 //! of them has voted, and learns the result within milliseconds. The master itself does not count: it may be cut off together with the client. A
@@ -28,13 +28,15 @@ use std::time::Duration;
 
 use tokio::time::{Instant as Timer, timeout};
 
-use super::address::{Address, ClusterPart, Directory, Lookup, Target, Timeouts};
 use super::directory::{CONFIRMED_FOR, Group, SETTLED};
-use super::handshake::{HandshakeError, Link, link_to};
-use super::messages::Notifications;
-use super::sentinels::ListedSentinels;
 use super::votes::{self, Disagreement};
 use crate::clock::{Clock, SystemClock, sleep_until};
+use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
+use crate::node::redis::address::sentinels::ListedSentinels;
+use crate::node::redis::address::target::{Directory, Target};
+use crate::node::redis::messages::Notifications;
+use crate::node::redis::timeouts::Timeouts;
+use crate::node::redis::transport::handshake::{HandshakeError, Link, link_to};
 use crate::protocol::restart_check::Promotion;
 use crate::protocol::time::Instant;
 use crate::sync::lock;
@@ -43,9 +45,9 @@ use crate::sync::lock;
 const _: () = assert!(SETTLED.as_millis() >= CONFIRMED_FOR.as_millis() + 500);
 
 /// The master that enough servers have named, and the connections to them.
-pub(super) struct ConfirmedMaster {
-    pub(super) address: Address,
-    pub(super) promotion: Promotion,
+pub(crate) struct ConfirmedMaster {
+    pub(crate) address: Address,
+    pub(crate) promotion: Promotion,
     group: Group,
 }
 
@@ -74,7 +76,7 @@ impl ConfirmedMaster {
     }
 
     /// Returns `true` for the only master of a Redis Cluster.
-    pub(super) fn is_only_one(&self) -> bool {
+    pub(crate) fn is_only_one(&self) -> bool {
         matches!(self.group.lookup, Lookup::Slot(_)) && self.group.size() == 1
     }
 
@@ -83,7 +85,7 @@ impl ConfirmedMaster {
     ///
     /// Poll this future before a reply of the server is processed. After a pause of this process, the future notices at
     /// once that the last confirmation is too old.
-    pub(super) async fn watch(&mut self, confirmed_until: impl Fn(Instant)) -> &'static str {
+    pub(crate) async fn watch(&mut self, confirmed_until: impl Fn(Instant)) -> &'static str {
         while let Some(confirmed_at) = self.group.confirmed_at(&self.address) {
             confirmed_until(confirmed_at + CONFIRMED_FOR);
             tokio::select! {
@@ -102,17 +104,17 @@ impl ConfirmedMaster {
 }
 
 /// The result of an attempt to connect.
-pub(super) struct Established {
-    pub(super) link: Link,
+pub(crate) struct Established {
+    pub(crate) link: Link,
     /// `None` if the server has a fixed address.
-    pub(super) master: Option<ConfirmedMaster>,
+    pub(crate) master: Option<ConfirmedMaster>,
     /// Why the address does not fit the Redis Cluster of the server. The link must then not be used.
-    pub(super) unfit: Option<String>,
+    pub(crate) unfit: Option<String>,
 }
 
 /// Makes one attempt to connect to a node: finds its server first, if the address can change. An error is a text for users, and never
 /// contains a password.
-pub(super) async fn establish(
+pub(crate) async fn establish(
     node: &Target,
     timeouts: Timeouts,
     notifications: &Notifications,
@@ -163,7 +165,7 @@ pub(super) async fn establish(
 }
 
 /// If the listed Sentinels of a node belong to separate groups, returns which master each of them names.
-pub(super) async fn separate_groups(node: &Target, patience: Duration) -> Option<String> {
+pub(crate) async fn separate_groups(node: &Target, patience: Duration) -> Option<String> {
     let Lookup::Name(master) = &node.directory()?.lookup else { return None };
     // A client connects as soon as a majority agrees, so the other answers may still be missing.
     let _ = timeout(patience, master.reported.subscribe().wait_for(ListedSentinels::are_heard)).await;

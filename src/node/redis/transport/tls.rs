@@ -13,6 +13,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 
+use crate::config::certificates::{Certificates, ClientPem};
 use crate::protocol::text::{SettingsError, printable};
 
 /// The certificate authorities that this machine trusts. Read once per process.
@@ -24,29 +25,9 @@ static MACHINE_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
 
 const READABLE: &str = "one or more valid certificates in PEM format";
 
-/// The certificates that the user configured for one node, as unparsed PEM.
-#[derive(Clone, Default)]
-pub(super) struct Certificates {
-    pub(super) authorities: Option<Arc<[u8]>>,
-    pub(super) client: Option<ClientPem>,
-}
-
-/// The certificate chain of the client, and its private key.
-#[derive(Clone)]
-pub(super) struct ClientPem {
-    pub(super) chain: Arc<[u8]>,
-    pub(super) key: Arc<[u8]>,
-}
-
-impl Certificates {
-    pub(super) fn is_empty(&self) -> bool {
-        self.authorities.is_none() && self.client.is_none()
-    }
-}
-
 /// The TLS settings for one node.
 #[derive(Clone)]
-pub(super) struct Tls {
+pub(crate) struct Tls {
     connector: TlsConnector,
     host: ServerName<'static>,
     /// The certificate may contain this name instead.
@@ -55,7 +36,7 @@ pub(super) struct Tls {
 
 impl Tls {
     /// Parses the settings for the node on `host`. An error shows `address`, but only the size of a PEM.
-    pub(super) fn read(host: &str, address: &str, given: &Certificates) -> Result<Tls, SettingsError> {
+    pub(crate) fn read(host: &str, address: &str, given: &Certificates) -> Result<Tls, SettingsError> {
         let named = server_name(host)
             .map_err(|bound| SettingsError::new("nodes", address, format_args!("{bound}")))?;
         // Name the provider explicitly, because the process may have another default provider, or none.
@@ -75,25 +56,25 @@ impl Tls {
     }
 
     /// Returns the same settings for another host.
-    pub(super) fn with_host(&self, host: &str) -> Result<Tls, String> {
+    pub(crate) fn with_host(&self, host: &str) -> Result<Tls, String> {
         let named = server_name(host).map_err(|bound| format!("{} must be {bound}", printable(host)))?;
         Ok(Tls { host: named, ..self.clone() })
     }
 
     /// Lets the certificates of other hosts contain the name of this one instead of their own. Some clusters announce IP addresses, but
     /// their certificates only contain the host name that users configure.
-    pub(super) fn for_all_members(self) -> Tls {
+    pub(crate) fn for_all_members(self) -> Tls {
         Tls { configured_name: Some(self.host.clone()), ..self }
     }
 
     /// Returns the settings for a certificate with the configured name. `None` if there is no other name.
-    pub(super) fn with_configured_name(&self) -> Option<Tls> {
+    pub(crate) fn with_configured_name(&self) -> Option<Tls> {
         let host = self.configured_name.clone().filter(|name| *name != self.host)?;
         Some(Tls { host, ..self.clone() })
     }
 
     /// Performs the TLS handshake. An error is a text for users.
-    pub(super) async fn over<S>(&self, stream: S) -> Result<TlsStream<S>, String>
+    pub(crate) async fn over<S>(&self, stream: S) -> Result<TlsStream<S>, String>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 static THREADS: Semaphore = Semaphore::const_new(512);
 
 /// Runs a blocking call on a new thread.
-pub(super) async fn on_thread<T: Send + 'static>(
+pub(crate) async fn on_thread<T: Send + 'static>(
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let permit = THREADS.acquire().await.map_err(io::Error::other)?;
@@ -27,7 +27,7 @@ pub(super) async fn on_thread<T: Send + 'static>(
     result.await.map_err(io::Error::other)?
 }
 
-pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }

@@ -1,4 +1,6 @@
-//! Tests of `address.rs`.
+//! Tests of `parse.rs`.
+
+use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::option;
@@ -7,6 +9,8 @@ use proptest::sample::select;
 use proptest::test_runner::TestCaseError;
 
 use super::*;
+use crate::config::node::Nodes;
+use crate::node::redis::address::lookup::Address;
 use crate::random;
 
 /// Generated for these tests. The private key was deleted.

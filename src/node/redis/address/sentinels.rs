@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The latest state of each listed address.
 #[derive(Clone, Default)]
-pub(super) struct ListedSentinels(BTreeMap<String, State>);
+pub(crate) struct ListedSentinels(BTreeMap<String, State>);
 
 #[derive(Clone)]
 enum State {
@@ -19,11 +19,11 @@ enum State {
 
 /// What one Sentinel reports.
 #[derive(Clone)]
-pub(super) struct SentinelView {
-    pub(super) id: String,
-    pub(super) master: String,
+pub(crate) struct SentinelView {
+    pub(crate) id: String,
+    pub(crate) master: String,
     /// The ids of the other Sentinels that it knows. Empty if the user may not ask.
-    pub(super) peers: Vec<String>,
+    pub(crate) peers: Vec<String>,
 }
 
 impl SentinelView {
@@ -37,28 +37,28 @@ impl SentinelView {
 }
 
 impl ListedSentinels {
-    pub(super) fn new<'a>(addresses: impl IntoIterator<Item = &'a str>) -> Self {
+    pub(crate) fn new<'a>(addresses: impl IntoIterator<Item = &'a str>) -> Self {
         ListedSentinels(addresses.into_iter().map(|address| (address.to_owned(), State::Unheard)).collect())
     }
 
     /// Records the answer at a listed address, or that there was none.
-    pub(super) fn record(&mut self, address: &str, view: Option<SentinelView>) {
+    pub(crate) fn record(&mut self, address: &str, view: Option<SentinelView>) {
         self.0.insert(address.to_owned(), view.map_or(State::Silent, State::Answered));
     }
 
     /// Returns whether each address has answered or failed.
-    pub(super) fn are_heard(&self) -> bool {
+    pub(crate) fn are_heard(&self) -> bool {
         !self.0.values().any(|state| matches!(state, State::Unheard))
     }
 
     /// Returns the number of Sentinels. Two addresses count as one only while both report the same id.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         let ids: BTreeSet<_> = self.views().map(|(_, view)| &view.id).collect();
         self.0.len() - self.views().count() + ids.len()
     }
 
     /// If the Sentinels belong to separate groups, returns which master each of them names.
-    pub(super) fn separate_groups(&self) -> Option<String> {
+    pub(crate) fn separate_groups(&self) -> Option<String> {
         if self.views().all(|(_, one)| self.views().all(|(_, other)| one.is_in_group_of(other))) {
             return None;
         }

@@ -9,48 +9,49 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::address::{Target, Timeouts};
-use super::codec::{MASTER_SINCE, SCRIPTS, ScriptCall, WaitListAccess, is_unknown_command};
 use super::connection::{BadReply, Connection, MALFORMED, field};
-use super::eligibility;
-use super::messages::Notifications;
-use super::system::resolve;
+use crate::node::redis::address::target::Target;
+use crate::node::redis::codec::{MASTER_SINCE, SCRIPTS, ScriptCall, WaitListAccess, is_unknown_command};
+use crate::node::redis::eligibility;
+use crate::node::redis::messages::Notifications;
+use crate::node::redis::timeouts::Timeouts;
 use crate::protocol::command::{Key, Refusal};
 use crate::protocol::restart_check::{Identity, InfoReply, Promotion};
+use crate::system::resolve;
 
 /// An open connection, and what its server allows.
-pub(super) struct Link {
-    pub(super) connection: Connection,
+pub(crate) struct Link {
+    pub(crate) connection: Connection,
     /// The only way in which the Redis user may call scripts: by hash or with their text. `None` if both are allowed.
-    pub(super) only_call: Option<ScriptCall>,
+    pub(crate) only_call: Option<ScriptCall>,
     /// The server reports when watched keys change.
-    pub(super) tracks_keys: bool,
+    pub(crate) tracks_keys: bool,
     /// Whether the server notifies this client, or why not.
-    pub(super) notifies: Result<(), &'static str>,
+    pub(crate) notifies: Result<(), &'static str>,
     /// This client may use wait lists, and so notify other clients.
-    pub(super) may_use_wait_lists: bool,
+    pub(crate) may_use_wait_lists: bool,
     /// Namespaces whose wait lists this client may not use.
-    pub(super) forbidden_wait_lists: Vec<Box<[u8]>>,
+    pub(crate) forbidden_wait_lists: Vec<Box<[u8]>>,
     /// What the server reports about itself. `None` if the user may not ask.
-    pub(super) role: Option<String>,
-    pub(super) mode: Option<String>,
-    pub(super) run_id: Option<String>,
+    pub(crate) role: Option<String>,
+    pub(crate) mode: Option<String>,
+    pub(crate) run_id: Option<String>,
     /// The settings of this node.
-    pub(super) target: Target,
-    pub(super) info_reply: Option<InfoReply>,
+    pub(crate) target: Target,
+    pub(crate) info_reply: Option<InfoReply>,
     /// A field that the server should report, but does not.
-    pub(super) missing_field: Option<&'static str>,
+    pub(crate) missing_field: Option<&'static str>,
     /// Why the client ignores its setting `appendfsync_always`: the server's configuration contradicts it.
-    pub(super) contradicting_setting: Option<String>,
+    pub(crate) contradicting_setting: Option<String>,
     /// The policy by which the server may evict keys. `None` if it never does.
-    pub(super) eviction_policy: Option<String>,
+    pub(crate) eviction_policy: Option<String>,
     /// The server reports a memory limit. Some services have one, but do not report it.
-    pub(super) has_memory_limit: bool,
+    pub(crate) has_memory_limit: bool,
 }
 
 impl Link {
     /// Returns what the client may do with the wait list of a key. `channel` is the one on which it is notified.
-    pub(super) fn wait_list_access<'a>(&self, key: &Key, channel: &'a str) -> WaitListAccess<'a> {
+    pub(crate) fn wait_list_access<'a>(&self, key: &Key, channel: &'a str) -> WaitListAccess<'a> {
         match self.notifies {
             _ if !self.may_use_wait_lists
                 || self.forbidden_wait_lists.iter().any(|other| **other == *key.namespace()) =>
@@ -63,25 +64,25 @@ impl Link {
     }
 
     /// Stops using the wait lists of a namespace, because the user has no right to them.
-    pub(super) fn forbid_lists_of(&mut self, namespace: &[u8]) {
+    pub(crate) fn forbid_lists_of(&mut self, namespace: &[u8]) {
         if !self.forbidden_wait_lists.iter().any(|other| **other == *namespace) {
             self.forbidden_wait_lists.push(namespace.into());
         }
     }
 
-    pub(super) fn is_replica(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         matches!(self.role.as_deref(), Some("slave" | "replica"))
     }
 
     /// Returns who the server is, if it may have been promoted.
-    pub(super) fn promoted(&self) -> Option<&Identity> {
+    pub(crate) fn promoted(&self) -> Option<&Identity> {
         let info_reply = self.info_reply.as_ref()?;
         (!info_reply.always_master && !self.is_replica()).then_some(&info_reply.identity)
     }
 
     /// Returns for how long clients have known that this server was promoted. The first client that asks this starts the time, and
     /// stores it on the server. Returns `None` if there is no usable answer, for example because the user has no right to the key.
-    pub(super) async fn promotion(
+    pub(crate) async fn promotion(
         &mut self,
         notifications: &Notifications,
     ) -> Result<Option<Promotion>, HandshakeError> {
@@ -104,7 +105,7 @@ impl Link {
 }
 
 /// Connects to a server, logs in, and asks what it allows.
-pub(super) async fn link_to(
+pub(crate) async fn link_to(
     target: &Target,
     timeouts: Timeouts,
     notifications: &Notifications,
@@ -117,7 +118,7 @@ pub(super) async fn link_to(
 }
 
 /// Connects to a Sentinel or a member of a cluster, and logs in. The connection may use RESP2.
-pub(super) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Connection, HandshakeError> {
+pub(crate) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Connection, HandshakeError> {
     let target = &*target.with_current_login().await.map_err(HandshakeError::Because)?;
     match negotiate(target, timeouts).await {
         Ok((connection, _)) => Ok(connection),
@@ -126,7 +127,7 @@ pub(super) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Co
 }
 
 /// Why a handshake failed.
-pub(super) enum HandshakeError {
+pub(crate) enum HandshakeError {
     /// The server does not know `HELLO` or RESP3.
     Resp3Missing,
     /// The server closed the connection instead of replying.
@@ -135,7 +136,7 @@ pub(super) enum HandshakeError {
 }
 
 impl HandshakeError {
-    pub(super) fn into_reason(self) -> String {
+    pub(crate) fn into_reason(self) -> String {
         match self {
             HandshakeError::Resp3Missing => "does not know HELLO".to_owned(),
             HandshakeError::Closed(reason) | HandshakeError::Because(reason) => reason,
@@ -403,7 +404,7 @@ fn not_logged_in(error: &ServerError, is_hello: bool, target: &Target) -> Handsh
 /// Sends the questions and waits for all replies. Ignores notifications and changes of watched keys: after the handshake,
 /// every waiter of this client asks again, and every watched key is read again. Other clients ask by themselves at least
 /// once per second.
-pub(super) async fn ask(
+pub(crate) async fn ask(
     connection: &mut Connection,
     questions: &Pipeline,
     replies: &mut Vec<Wire>,

@@ -10,12 +10,14 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use redis::{Pipeline, Value as Wire};
 use tokio::time::{Instant as Timer, sleep, timeout};
 
-use super::address::{Address, ClusterPart, Directory, Lookup, Target, Timeouts};
 use super::cluster::{SlotMap, moved_to};
-use super::connection::{Connection, MALFORMED, field};
-use super::handshake::{HandshakeError, ask, connect_to};
-use super::sentinels::{ListedSentinels, SentinelView};
 use crate::clock::{Clock, SystemClock};
+use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
+use crate::node::redis::address::sentinels::{ListedSentinels, SentinelView};
+use crate::node::redis::address::target::{Directory, Target};
+use crate::node::redis::timeouts::Timeouts;
+use crate::node::redis::transport::connection::{Connection, MALFORMED, field};
+use crate::node::redis::transport::handshake::{HandshakeError, ask, connect_to};
 use crate::protocol::restart_check::Promotion;
 use crate::protocol::time::Instant;
 use crate::sync::lock;
@@ -24,18 +26,18 @@ use crate::sync::lock;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// After this time without enough confirmations, a client ignores the replies of its server.
-pub(super) const CONFIRMED_FOR: Duration = Duration::from_millis(1_500);
+pub(crate) const CONFIRMED_FOR: Duration = Duration::from_millis(1_500);
 
 /// How long a server must have been the master before a client uses it. By then, all clients have left the former master.
-pub(super) const SETTLED: Duration = Duration::from_secs(2);
+pub(crate) const SETTLED: Duration = Duration::from_secs(2);
 
 /// How long a client uses the masters of a cluster that a member has listed. In between, it only asks for the master of its slot,
 /// which takes the member much less time.
 const LIST_LASTS: Duration = Duration::from_secs(10);
 
 /// The servers that know the master: those in the address of the node, and those that they name.
-pub(super) struct Group {
-    pub(super) lookup: Lookup,
+pub(crate) struct Group {
+    pub(crate) lookup: Lookup,
     /// A key of the node. In a cluster, other masters answer with the name of its master.
     key: Arc<[u8]>,
     timeouts: Timeouts,
@@ -44,7 +46,7 @@ pub(super) struct Group {
     /// The addresses of these servers.
     asked: BTreeSet<String>,
     /// Those that have neither answered nor failed yet.
-    pub(super) unheard: BTreeSet<String>,
+    pub(crate) unheard: BTreeSet<String>,
     /// Why a server did not answer, by its address.
     failures: BTreeMap<String, String>,
     /// The latest answer of each server, by its id, with the address that was asked. One Sentinel can have several addresses.
@@ -101,7 +103,7 @@ impl Answer {
 }
 
 impl Group {
-    pub(super) fn new(directory: &Directory, timeouts: Timeouts, key: Arc<[u8]>) -> Self {
+    pub(crate) fn new(directory: &Directory, timeouts: Timeouts, key: Arc<[u8]>) -> Self {
         let mut group = Group {
             lookup: directory.lookup.clone(),
             key,
@@ -153,7 +155,7 @@ impl Group {
     }
 
     /// Waits for the next answer of any server.
-    pub(super) async fn next_answer(&mut self) {
+    pub(crate) async fn next_answer(&mut self) {
         let Some((server, answer)) = self.questions.next().await else { return pending().await };
         self.unheard.remove(&server.address);
         self.failures.remove(&server.address);
@@ -212,7 +214,7 @@ impl Group {
     }
 
     /// Returns the size that the servers report, or the number of listed Sentinels if that is larger.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let reported = self.answers.values().map(|(_, answer)| answer.group_size).max();
         reported.unwrap_or(1).max(self.listed.count())
     }
@@ -235,12 +237,12 @@ impl Group {
     }
 
     /// Returns when enough servers were asked that named this master.
-    pub(super) fn confirmed_at(&self, master: &Address) -> Option<Instant> {
+    pub(crate) fn confirmed_at(&self, master: &Address) -> Option<Instant> {
         self.of_needed(master, |answer| answer.asked_at)
     }
 
     /// Returns the master that enough servers name. Sentinels must have named it for at least [`SETTLED`].
-    pub(super) fn settled_master(&self) -> Option<(Address, Promotion)> {
+    pub(crate) fn settled_master(&self) -> Option<(Address, Promotion)> {
         self.answers.values().find_map(|(_, Answer { master, .. })| {
             let age = self.of_needed(master, |answer| answer.age)?.checked_sub(SETTLED)?;
             // At least one Sentinel of each majority knows the last failover. One that is replacing this master already reports the next number.
@@ -252,7 +254,7 @@ impl Group {
     }
 
     /// Returns what each server said.
-    pub(super) fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         let (kind, group) = match self.lookup {
             Lookup::Name(_) => ("Sentinel", "Sentinels"),
             Lookup::Slot(_) => ("cluster member", "masters of the Redis Cluster"),
@@ -374,7 +376,7 @@ async fn ask_member(
     Ok(MasterList { answer, announced: master.announced.clone() })
 }
 
-pub(super) async fn slot_map(
+pub(crate) async fn slot_map(
     connection: &mut Connection,
     member: &Target,
 ) -> Result<SlotMap, HandshakeError> {

@@ -20,11 +20,13 @@ use redis::{Cmd, Pipeline, Value as Wire, cmd};
 use tokio::sync::oneshot;
 use tokio::time::{Instant as Timer, timeout, timeout_at};
 
-use super::address::{Address, Agreement, ClusterPart, Target, Timeouts};
 use super::cluster::{SlotMap, importing_server};
-use super::codec::refusal;
 use super::directory::slot_map;
-use super::handshake::{HandshakeError, Link, ask, connect_to};
+use crate::node::redis::address::lookup::{Address, Agreement, ClusterPart};
+use crate::node::redis::address::target::Target;
+use crate::node::redis::codec::refusal;
+use crate::node::redis::timeouts::Timeouts;
+use crate::node::redis::transport::handshake::{HandshakeError, Link, ask, connect_to};
 use crate::protocol::command::{HashTag, Refusal};
 use crate::sync::lock;
 
@@ -45,7 +47,7 @@ fn copy_key(tag: &HashTag) -> String {
 }
 
 /// Why a client must not use its number of votes.
-pub(super) enum Disagreement {
+pub(crate) enum Disagreement {
     /// No lock is possible until an operator changes the cluster or the address.
     Unfit(String),
     Because(String),
@@ -70,7 +72,7 @@ struct Votes<'a> {
 /// Checks the number of votes, once for each client, and stores the copy of this vote after each connect. Gives up at `deadline`.
 ///
 /// A read-only client stores nothing. It can go on without a stored number, because it acquires no lock.
-pub(super) async fn agree(
+pub(crate) async fn agree(
     part: &ClusterPart,
     server: &Target,
     link: &mut Link,
@@ -102,7 +104,7 @@ pub(super) async fn agree(
 }
 
 /// Returns the number of votes that works in the cluster of a server: the stored one, or else 3 if the votes are on three masters.
-pub(super) async fn recommended(server: &Target, link: &mut Link, timeouts: Timeouts) -> usize {
+pub(crate) async fn recommended(server: &Target, link: &mut Link, timeouts: Timeouts) -> usize {
     let Ok(map) = slot_map(&mut link.connection, server).await else { return 1 };
     let votes = Votes { server, map, timeouts };
     let is_three =

@@ -13,15 +13,15 @@ use std::task::Poll;
 use futures::future::BoxFuture;
 use tokio::time::{Instant as Timer, timeout_at};
 
-use super::system::{on_thread, read_file};
 use crate::protocol::text::{SettingsError, printable};
+use crate::system::{on_thread, read_file};
 
 /// The limit in bytes for a user name, a password and a password file. The tokens of cloud services have a few kilobytes.
 const MAX_LOGIN: usize = 64 * 1024;
 
 /// Where to ask for the login at each connect.
 #[derive(Clone)]
-pub(super) struct LoginSource {
+pub(crate) struct LoginSource {
     origin: Origin,
     /// The answer for the current attempt to connect, and the end of this attempt.
     pinned: Option<(Login, Timer)>,
@@ -37,14 +37,14 @@ enum Origin {
 type Callback = dyn Fn() -> BoxFuture<'static, Result<(String, String), String>> + Send + Sync;
 
 #[derive(Clone)]
-pub(super) struct Login {
+pub(crate) struct Login {
     /// `None` keeps the configured one.
-    pub(super) username: Option<String>,
-    pub(super) password: String,
+    pub(crate) username: Option<String>,
+    pub(crate) password: String,
 }
 
 impl LoginSource {
-    pub(super) fn callback<L, E>(ask: impl Fn() -> L + Send + Sync + 'static) -> Self
+    pub(crate) fn callback<L, E>(ask: impl Fn() -> L + Send + Sync + 'static) -> Self
     where
         L: Future<Output = Result<(String, String), E>> + Send + 'static,
         E: std::fmt::Display,
@@ -57,12 +57,12 @@ impl LoginSource {
     }
 
     /// Errors name the `setting`.
-    pub(super) fn file(setting: &'static str, path: PathBuf) -> Self {
+    pub(crate) fn file(setting: &'static str, path: PathBuf) -> Self {
         LoginSource { origin: Origin::File { setting, path: path.into() }, pinned: None }
     }
 
     /// Refuses a file that is too large. A missing one is no error yet, because another process may still write it.
-    pub(super) fn check(&self) -> Result<(), SettingsError> {
+    pub(crate) fn check(&self) -> Result<(), SettingsError> {
         if let Origin::File { setting, path } = &self.origin
             && let Ok(metadata) = path.metadata()
             && metadata.is_file()
@@ -75,14 +75,14 @@ impl LoginSource {
     }
 
     /// Asks for the login, and returns a source that repeats the answer until the deadline.
-    pub(super) async fn pinned_until(&self, deadline: Timer) -> Result<Self, String> {
+    pub(crate) async fn pinned_until(&self, deadline: Timer) -> Result<Self, String> {
         let login = timeout_at(deadline, self.ask()).await;
         let login = login.map_err(|_| format!("timed out while waiting for {}", self.name()))??;
         Ok(LoginSource { origin: self.origin.clone(), pinned: Some((login, deadline)) })
     }
 
     /// Returns the login that is valid now. An error is ready to be shown.
-    pub(super) async fn ask(&self) -> Result<Login, String> {
+    pub(crate) async fn ask(&self) -> Result<Login, String> {
         match (&self.pinned, &self.origin) {
             (Some((login, until)), _) if Timer::now() < *until => Ok(login.clone()),
             (_, Origin::Callback(ask)) => call(&*ask.0).await,
@@ -94,7 +94,7 @@ impl LoginSource {
     }
 
     /// Explains why a server has rejected this password. The client sends even an empty or strange one, because it can be right.
-    pub(super) fn explain_rejection(&self, password: &str) -> String {
+    pub(crate) fn explain_rejection(&self, password: &str) -> String {
         let name = self.name();
         let remedy = match self.origin {
             Origin::Callback(_) => format!("{name} must return a valid login"),
@@ -143,7 +143,7 @@ async fn read_password(path: Arc<Path>) -> std::io::Result<String> {
 }
 
 /// Checks a user name or a password. The error shows only its length.
-pub(super) fn check_length(setting: &'static str, text: &str) -> Result<(), SettingsError> {
+pub(crate) fn check_length(setting: &'static str, text: &str) -> Result<(), SettingsError> {
     if text.len() > MAX_LOGIN {
         let bound = format_args!("at most {MAX_LOGIN} bytes");
         return Err(SettingsError::new(setting, format!("{} bytes", text.len()), bound));

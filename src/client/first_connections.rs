@@ -1,0 +1,91 @@
+//! What `connect` waits for: a majority of the nodes is connected, and can vote.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::clock::{Clock, SystemClock, sleep_until};
+use crate::error::ConnectError;
+use crate::node::redis::{ConnectionState, SharedVoters};
+use crate::protocol::quorum::Quorum;
+
+/// Waits for the first connections.
+#[derive(Default)]
+pub(crate) struct FirstConnections {
+    pub(crate) states: Vec<watch::Receiver<ConnectionState>>,
+    pub(crate) names: Arc<[Arc<str>]>,
+    pub(crate) patience: Duration,
+    pub(crate) grace: Duration,
+    pub(crate) voters: Option<(SharedVoters, Arc<SystemClock>)>,
+}
+
+/// `connect` waits no longer than this for nodes that cannot vote yet.
+const LONGEST_WAIT_FOR_VOTERS: Duration = Duration::from_secs(3);
+
+impl FirstConnections {
+    /// Waits until a majority is connected, then a short time for the other nodes, and then until a majority can vote.
+    pub(crate) async fn majority(mut self) -> Result<(), ConnectError> {
+        if self.states.is_empty() {
+            return Ok(());
+        }
+        let majority = Quorum::of(self.states.len()).majority();
+        let mut up = 0;
+        let mut first_states: FuturesUnordered<_> =
+            self.states.iter_mut().map(ConnectionState::first_attempt_succeeds).collect();
+        let _ = timeout(self.patience, async {
+            while let Some(is_up) = first_states.next().await {
+                up += usize::from(is_up);
+                if up == majority {
+                    break;
+                }
+            }
+        })
+        .await;
+        if up >= majority {
+            let others = first_states.by_ref().for_each(|_| std::future::ready(()));
+            let _ = timeout(self.grace, others).await;
+        }
+        drop(first_states);
+        if up >= majority {
+            self.voters().await;
+            return Ok(());
+        }
+        let unfit: Vec<_> = self.reasons(ConnectionState::is_unfit).collect();
+        if !unfit.is_empty() {
+            let nodes = unfit.into_iter().map(|(name, reason)| (name, reason.unwrap_or_default())).collect();
+            return Err(ConnectError::Unfit { nodes });
+        }
+        Err(ConnectError::NoQuorum { nodes: self.reasons(|_| true).collect() })
+    }
+
+    /// Waits until a majority can vote, so that `try_acquire` works, but at most for `LONGEST_WAIT_FOR_VOTERS`.
+    async fn voters(&self) {
+        let Some((voters, clock)) = &self.voters else { return };
+        let deadline = clock.now() + LONGEST_WAIT_FOR_VOTERS;
+        let mut voters = voters.subscribe();
+        loop {
+            let votes_from = voters.borrow_and_update().majority_votes_from();
+            let all_are_up =
+                self.states.iter().all(|state| matches!(*state.borrow(), ConnectionState::Up(_)));
+            if votes_from > deadline && all_are_up {
+                return;
+            }
+            tokio::select! {
+                () = sleep_until(&**clock, votes_from.min(deadline)) => return,
+                changed = voters.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Returns the names of the nodes whose state passes `which`, and why they are not connected.
+    fn reasons(
+        &self,
+        which: impl Fn(&ConnectionState) -> bool,
+    ) -> impl Iterator<Item = (String, Option<String>)> {
+        let states = self.names.iter().zip(&self.states).map(|(name, state)| (name, state.borrow()));
+        states.filter(move |(_, state)| which(state)).map(|(name, state)| (name.to_string(), state.reason()))
+    }
+}

@@ -1,0 +1,169 @@
+//! The syntax of an address: its schemes and options, and common mistakes.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use crate::protocol::text::SettingsError;
+
+/// Returns the address as a URL without TLS, and whether it asked for TLS. This crate adds TLS itself.
+pub(crate) fn without_tls(address: &str) -> (String, bool) {
+    let secure = |scheme: &str| ["rediss", "valkeys"].iter().any(|name| scheme.eq_ignore_ascii_case(name));
+    match address.split_once("://") {
+        Some((scheme, rest)) if secure(scheme) => (format!("redis://{rest}"), true),
+        Some(_) => (address.to_owned(), false),
+        None => (format!("redis://{address}"), false),
+    }
+}
+
+/// Which servers know the address of the master.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum DirectoryKind {
+    Sentinel,
+    Cluster,
+}
+
+/// Splits an address that names Sentinels or members of a cluster: `redis+sentinel://host/master` becomes `redis` and `host/master`.
+pub(crate) fn directory_scheme(address: &str) -> (&str, Option<DirectoryKind>, &str) {
+    let (scheme, rest) = address.split_at(scheme_length(address));
+    match scheme.split_once('+') {
+        Some((scheme, kind)) if kind.eq_ignore_ascii_case("sentinel://") => {
+            (scheme, Some(DirectoryKind::Sentinel), rest)
+        }
+        Some((scheme, kind)) if kind.eq_ignore_ascii_case("cluster://") => {
+            (scheme, Some(DirectoryKind::Cluster), rest)
+        }
+        _ => (scheme, None, rest),
+    }
+}
+
+/// Returns `true` if an address can continue with another host, because its list of hosts has not ended.
+pub(crate) fn may_list_more(address: &str) -> bool {
+    match directory_scheme(address) {
+        (_, Some(DirectoryKind::Sentinel), rest) => !rest.contains('/'),
+        (_, Some(DirectoryKind::Cluster), rest) => !rest.contains(['/', '?']),
+        _ => false,
+    }
+}
+
+pub(crate) const LOGIN_IS_CUT: &str = "without @ after ? or #: in a password, write them as %40, %3F and %23";
+
+/// Returns `true` if an unescaped `?` or `#` in the password may have ended the login too early.
+pub(crate) fn is_login_cut(url: &str) -> bool {
+    url.find(['?', '#']).is_some_and(|place| url[place..].contains('@'))
+}
+
+pub(crate) const LIST: &str = "one address, or a list with commas and without quotes: host1,host2,host3";
+
+/// Returns `true` if a text contains several addresses, or a quote at its end. A login and the path of a socket can contain any
+/// of these characters, except a second `://`.
+pub(crate) fn is_list(address: &str) -> bool {
+    let place = address.split('?').next().unwrap_or_default();
+    let is_path = place[..scheme_length(place)].to_ascii_lowercase().ends_with("unix://");
+    let host = place.rsplit_once('@').map_or(place, |(_, host)| host);
+    place.matches("://").count() > 1 || !is_path && host.contains(separates_addresses)
+}
+
+/// Returns `true` for a character that users write between addresses, or around them.
+pub(crate) fn separates_addresses(letter: char) -> bool {
+    letter.is_whitespace() || ";\"'`".contains(letter)
+}
+
+/// Returns what the address must be, if it has an IPv6 address without brackets, or a port without a host.
+pub(crate) fn wrong_host(url: &str) -> Option<&'static str> {
+    let place = url[scheme_length(url)..].split(['/', '?', '#']).next().unwrap_or_default();
+    let host = place.rsplit_once('@').map_or(place, |(_, host)| host);
+    let is_port = |text: &str| !text.is_empty() && text.bytes().all(|digit| digit.is_ascii_digit());
+    match host.strip_prefix(':') {
+        // A `?` or `#` in a password may have cut it.
+        _ if is_login_cut(url) => None,
+        _ if host.parse::<Ipv6Addr>().is_ok() => {
+            Some("with brackets around the IPv6 address, as in [::1] or [::1]:6379")
+        }
+        Some(port) if is_port(port) => Some("with a host before the port, as in localhost:6379"),
+        _ => None,
+    }
+}
+
+/// Checks that each option in the query of a URL has an effect. Otherwise, a client with `redis://host?db=2` would lock in
+/// database 0. `database` is the one that the URL selects. The error says what the address must be.
+pub(crate) fn check_options(url: &str, is_socket: bool, database: i64) -> Result<(), String> {
+    let (place, query) = url.split_once('?').unwrap_or((url, ""));
+    if url.contains('#') {
+        return Err("without #: in a password or a path, write it as %23".to_owned());
+    }
+    let authority = place[scheme_length(place)..].split('/').next().unwrap_or_default();
+    if is_socket && authority.contains('@') {
+        return Err(
+            "without @: the login follows the path, as in redis+unix:///path?user=name&pass=password"
+                .to_owned(),
+        );
+    }
+    let mut names = Vec::new();
+    for option in query.split('&').filter(|option| !option.is_empty()) {
+        let (name, value) = option.split_once('=').unwrap_or((option, ""));
+        let has_effect = match name {
+            // This client always asks for RESP3.
+            "protocol" => ["3", "resp3"].contains(&value),
+            "db" | "user" | "pass" => is_socket && !names.contains(&name),
+            _ => false,
+        };
+        if has_effect {
+            names.push(name);
+            continue;
+        }
+        return Err(match name {
+            "db" | "database" if !names.contains(&name) => {
+                let form = if is_socket { "?db=" } else { "/" };
+                let is_number = !value.is_empty() && value.bytes().all(|digit| digit.is_ascii_digit());
+                let wanted = if is_number { value } else { "NUMBER" };
+                format!(
+                    "without {name}=, which has no effect: write {form}{database} to keep today's database, or {form}{wanted} in all clients together"
+                )
+            }
+            _ if is_socket => "without options, except db, user, pass and appendfsync_always, each only once".to_owned(),
+            _ => "without options, except appendfsync_always: the others have no effect. A login precedes the host, as in redis://user:password@host".to_owned(),
+        });
+    }
+    Ok(())
+}
+
+/// Removes `appendfsync_always` from the query of a URL, and returns its value.
+pub(crate) fn take_appendfsync_always(url: &str) -> Result<(String, bool), SettingsError> {
+    const NAME: &str = "appendfsync_always=";
+    let Some((place, query)) = url.split_once('?') else { return Ok((url.to_owned(), false)) };
+    let (ours, others): (Vec<&str>, Vec<&str>) = query.split('&').partition(|part| part.starts_with(NAME));
+    let appendfsync_always = match ours[..] {
+        [] => false,
+        [one] => match &one[NAME.len()..] {
+            "true" => true,
+            "false" => false,
+            // The value may be the rest of a password that was not escaped.
+            other => {
+                let shown = if other.bytes().all(|byte| byte.is_ascii_alphabetic()) { other } else { "***" };
+                return Err(SettingsError::new("appendfsync_always", shown, format_args!("true or false")));
+            }
+        },
+        _ => return Err(SettingsError::new("appendfsync_always", "***", format_args!("set only once"))),
+    };
+    let rest = if others.is_empty() { place.to_owned() } else { format!("{place}?{}", others.join("&")) };
+    Ok((rest, appendfsync_always))
+}
+
+/// Returns the length of `redis://` or another known scheme at the start of an address. 0 if there is none.
+pub(crate) fn scheme_length(address: &str) -> usize {
+    #[rustfmt::skip]
+    const SCHEMES: [&str; 15] = [
+        "redis", "rediss", "valkey", "valkeys", "redis+unix", "valkey+unix", "unix",
+        "redis+sentinel", "rediss+sentinel", "valkey+sentinel", "valkeys+sentinel",
+        "redis+cluster", "rediss+cluster", "valkey+cluster", "valkeys+cluster",
+    ];
+    let is_scheme = |text: &str| SCHEMES.iter().any(|scheme| text.eq_ignore_ascii_case(scheme));
+    address.find("://").filter(|end| is_scheme(&address[..*end])).map_or(0, |end| end + 3)
+}
+
+/// Returns `true` for an IP address, and for a text that can be a host name.
+pub(crate) fn is_host(text: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    text.parse::<IpAddr>().is_ok() || text.strip_suffix('.').unwrap_or(text).split('.').all(is_label)
+}

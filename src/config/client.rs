@@ -1,0 +1,117 @@
+//! All settings of a client, before they are checked. `api/builder.rs` documents them.
+
+use std::time::Duration;
+
+use super::node::{NodeConfig, PasswordFiles};
+use super::value::Text;
+use crate::protocol::marker_recovery::FencingAfterDataLoss;
+use crate::protocol::restart_check::RestartProtection;
+use crate::protocol::settings::{DEFAULT_NAMESPACE, LockOptions, Renewal};
+use crate::protocol::text::SettingsError;
+
+#[derive(Clone)]
+pub(crate) struct ClientConfig {
+    pub(crate) nodes: Vec<NodeConfig>,
+    pub(crate) namespace: String,
+    pub(crate) holder: Option<String>,
+    pub(crate) options: LockOptions,
+    pub(crate) acquire_timeout: Option<Duration>,
+    pub(crate) max_waiters: usize,
+    pub(crate) restart_protection: RestartProtection,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) fencing_after_data_loss: FencingAfterDataLoss,
+    pub(crate) allows_eviction: bool,
+    pub(crate) is_read_only: bool,
+    pub(crate) password_files: PasswordFiles,
+    /// The addresses come from this variable.
+    pub(crate) nodes_variable: Option<&'static str>,
+    /// Possible mistakes in the environment.
+    pub(super) environment_warnings: Vec<Warning>,
+    /// `REDLOCK_NAMESPACE` is set, but empty.
+    pub(super) has_empty_variable: bool,
+}
+
+/// A possible mistake in the settings.
+#[derive(Clone)]
+pub(crate) struct Warning {
+    pub(crate) what: String,
+    pub(crate) advice: &'static str,
+}
+
+impl Warning {
+    pub(super) fn new(what: String, advice: &'static str) -> Self {
+        Warning { what, advice }
+    }
+}
+
+impl Default for ClientConfig {
+    fn default() -> Self {
+        ClientConfig {
+            nodes: Vec::new(),
+            namespace: DEFAULT_NAMESPACE.to_owned(),
+            holder: None,
+            options: LockOptions::default(),
+            acquire_timeout: None,
+            max_waiters: usize::MAX,
+            restart_protection: RestartProtection::default(),
+            connect_timeout: Duration::from_secs(1),
+            fencing_after_data_loss: FencingAfterDataLoss::default(),
+            allows_eviction: false,
+            is_read_only: false,
+            password_files: PasswordFiles::default(),
+            nodes_variable: None,
+            environment_warnings: Vec::new(),
+            has_empty_variable: false,
+        }
+    }
+}
+
+impl ClientConfig {
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
+        let mut warnings = self.environment_warnings.clone();
+        if self.has_empty_variable && self.namespace.is_empty() {
+            let what = "REDLOCK_NAMESPACE is set but empty, so the keys of the locks have no prefix";
+            warnings.push(Warning::new(
+                what.to_owned(),
+                "to use the default namespace, redlock, remove the variable in all clients together",
+            ));
+        }
+        let (ttl, max_ttl) = (self.options.ttl, self.options.max_ttl);
+        // Without renewal, this is an error.
+        if ttl > max_ttl && self.options.renewal != Renewal::Never {
+            let what = format!("the ttl of {ttl:?} is reduced to the max_ttl of {max_ttl:?}");
+            warnings.push(Warning::new(
+                what,
+                "the lock is renewed, but an outage of this length ends it: to allow more, see docs/operations.md#changing-max_ttl",
+            ));
+        }
+        warnings
+    }
+
+    /// Sets one of [`NAMES`](super::names::NAMES).
+    pub(super) fn set(&mut self, setting: &str, value: &Text<'_>) -> Result<(), SettingsError> {
+        match setting {
+            "password_file" => self.password_files.server = Some(value.text.into()),
+            "sentinel_password_file" => self.password_files.sentinels = Some(value.text.into()),
+            "namespace" => self.namespace = value.checked_name()?.to_owned(),
+            "holder" => self.holder = Some(value.checked_name()?.to_owned()),
+            "ttl" => self.options.ttl = value.duration()?,
+            "max_ttl" => self.options.max_ttl = value.duration()?,
+            "acquire_timeout" => self.acquire_timeout = Some(value.duration()?),
+            "max_waiters" => self.max_waiters = value.number()?,
+            "renewal" => self.options.renewal = value.renewal()?,
+            "wait_by" => self.options.wait_by = value.wait_by()?,
+            "backoff" => self.options.backoff = value.backoff()?,
+            "node_timeout" => self.options.node_timeout = Some(value.duration()?),
+            "connect_timeout" => self.connect_timeout = value.duration()?,
+            "margin" => self.options.margin = Some(value.duration()?),
+            "drift_parts_per_million" => self.options.drift.parts_per_million = value.number()?,
+            "drift_constant" => self.options.drift.constant = value.duration()?,
+            "restart_protection" => self.restart_protection = value.restart_protection()?,
+            "fencing_after_data_loss" => self.fencing_after_data_loss = value.fencing_after_data_loss()?,
+            "allow_eviction" => self.allows_eviction = value.boolean()?,
+            other => unreachable!("{other} is not in NAMES"),
+        }
+        Ok(())
+    }
+}

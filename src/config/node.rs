@@ -1,0 +1,290 @@
+//! The nodes of a client, as the user has written them. `node/redis/address/parse.rs` checks them before the first connection.
+
+use std::fmt;
+use std::future::Future;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::address::{may_list_more, scheme_length};
+#[cfg(feature = "tls")]
+use super::certificates::{Certificates, ClientPem};
+use super::login::LoginSource;
+use super::redact::without_password;
+use crate::protocol::text::SettingsError;
+
+/// The address of a node, with settings that do not fit into a URL. [`connect`](crate::RedlockBuilder::connect) checks it.
+///
+/// ```
+/// use redlock_quorum::NodeConfig;
+///
+/// let node = NodeConfig::new("10.0.0.4:6379").username("app").password("p@ss,word").database(1);
+/// ```
+#[derive(Clone)]
+pub struct NodeConfig {
+    pub(crate) address: String,
+    pub(crate) username: Option<String>,
+    pub(crate) password: Option<String>,
+    pub(crate) database: Option<i64>,
+    /// Replaces the password at each connect.
+    pub(crate) login: Option<LoginSource>,
+    pub(crate) sentinel_password: Option<String>,
+    /// Replaces the password of the Sentinels at each connect.
+    pub(crate) sentinel_login: Option<LoginSource>,
+    pub(crate) client_files: PasswordFiles,
+    pub(crate) appendfsync_always: bool,
+    pub(crate) connect_timeout: Option<Duration>,
+    #[cfg(feature = "tls")]
+    pub(crate) certificates: Certificates,
+}
+
+/// The password files of a client. Each applies only where a node has no password of its own.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PasswordFiles {
+    pub(crate) server: Option<PathBuf>,
+    pub(crate) sentinels: Option<PathBuf>,
+}
+
+impl NodeConfig {
+    /// Creates a node from an address, as described at [`nodes`](crate::RedlockBuilder::nodes).
+    pub fn new(address: impl Into<String>) -> Self {
+        NodeConfig {
+            address: address.into(),
+            username: None,
+            password: None,
+            login: None,
+            database: None,
+            sentinel_password: None,
+            sentinel_login: None,
+            client_files: PasswordFiles::default(),
+            appendfsync_always: false,
+            connect_timeout: None,
+            #[cfg(feature = "tls")]
+            certificates: Certificates::default(),
+        }
+    }
+
+    /// The ACL user. Replaces the one in the address. Without a password, it must be a `nopass` user.
+    pub fn username(mut self, username: impl Into<String>) -> Self {
+        self.username = Some(username.into());
+        self
+    }
+
+    /// The password, without percent-encoding. Replaces the one in the address.
+    pub fn password(mut self, password: impl Into<String>) -> Self {
+        self.password = Some(password.into());
+        self
+    }
+
+    /// Asks for the user name and the password at each connect. Use it for passwords that expire, such as the tokens of cloud services. Held locks stay
+    /// valid when the password changes.
+    ///
+    /// The callback is called once per attempt to connect, also with Sentinels or a cluster (with `votes=3`, once for each vote). It shares the
+    /// [timeout](NodeConfig::connect_timeout) with the rest of the attempt. After an error or a panic, the client logs the failure and tries again.
+    ///
+    /// ```
+    /// use redlock_quorum::NodeConfig;
+    ///
+    /// # async fn new_token() -> std::io::Result<String> { Ok("t0ken".to_owned()) }
+    /// let node = NodeConfig::new("rediss://locks.example.com")
+    ///     .credentials(|| async { Ok::<_, std::io::Error>(("app".to_owned(), new_token().await?)) });
+    /// ```
+    pub fn credentials<F, L, E>(mut self, ask: F) -> Self
+    where
+        F: Fn() -> L + Send + Sync + 'static,
+        L: Future<Output = Result<(String, String), E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        self.login = Some(LoginSource::callback(ask));
+        self
+    }
+
+    /// The path of a file with the password. The client reads it at each connect, so you can change the password without a restart. A newline after the
+    /// password is ignored. The file must be UTF-8, and at most 64 KiB. Replaces the password in the address.
+    pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.login = Some(LoginSource::file("password_file", path.into()));
+        self
+    }
+
+    pub(crate) fn with_client_files(self, files: &PasswordFiles) -> Self {
+        NodeConfig { client_files: files.clone(), ..self }
+    }
+
+    /// The number of the database: 0 by default. It must be the same in all clients. Replaces the one in the address.
+    pub fn database(mut self, database: u32) -> Self {
+        self.database = Some(database.into());
+        self
+    }
+
+    /// The password of the Sentinels, without percent-encoding, if they have one. Replaces the one in the address.
+    pub fn sentinel_password(mut self, password: impl Into<String>) -> Self {
+        self.sentinel_password = Some(password.into());
+        self
+    }
+
+    /// The path of a file with the password of the Sentinels, read like a [`password_file`](NodeConfig::password_file). Replaces the password in the
+    /// address, and [`sentinel_password`](NodeConfig::sentinel_password).
+    pub fn sentinel_password_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.sentinel_login = Some(LoginSource::file("sentinel_password_file", path.into()));
+        self
+    }
+
+    /// Tells the client that this server keeps all data in a restart, so that the server can vote immediately afterwards. In an
+    /// address: `?appendfsync_always=true`.
+    ///
+    /// Use it only if the server has `appendonly yes` and `appendfsync always`, and always restarts with the same
+    /// disk. Otherwise two clients can hold the same lock after a restart. If the server reports other settings, this
+    /// one has no effect, and a warning is logged. It also has no effect for a server that was a replica before, or that
+    /// started with an empty disk.
+    pub fn appendfsync_always(mut self) -> Self {
+        self.appendfsync_always = true;
+        self
+    }
+
+    /// How long the client tries to connect to this node, including the login. At most an hour. Use it for a server that is far away. The other nodes use
+    /// the [timeout of the client](crate::RedlockBuilder::connect_timeout).
+    pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
+        self.connect_timeout = Some(connect_timeout);
+        self
+    }
+
+    /// The certificate authorities to trust, in PEM format, instead of those of the operating system. The address must start with `rediss://`.
+    ///
+    /// ```no_run
+    /// use redlock_quorum::NodeConfig;
+    ///
+    /// # fn example() -> std::io::Result<()> {
+    /// let node = NodeConfig::new("rediss://10.0.0.4")
+    ///     .ca_certificate(std::fs::read("ca.pem")?)
+    ///     .client_certificate(std::fs::read("client.pem")?, std::fs::read("client.key")?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "tls")]
+    pub fn ca_certificate(mut self, pem: impl AsRef<[u8]>) -> Self {
+        self.certificates.authorities = Some(pem.as_ref().into());
+        self
+    }
+
+    /// The certificate and the private key of this client, in PEM format, if the server requires them. The address must start with `rediss://`.
+    ///
+    /// Put intermediate certificates after the client's own certificate. The key can be in PKCS #8, PKCS #1 or SEC 1 format.
+    #[cfg(feature = "tls")]
+    pub fn client_certificate(mut self, certificate: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Self {
+        self.certificates.client =
+            Some(ClientPem { chain: certificate.as_ref().into(), key: key.as_ref().into() });
+        self
+    }
+}
+
+/// One or more nodes: an address, several addresses separated by commas, a [`NodeConfig`], or a list of addresses and `NodeConfig`s.
+///
+/// You rarely name this type: [`Redlock::connect`](crate::Redlock::connect) and [`RedlockBuilder::nodes`](crate::RedlockBuilder::nodes) convert
+/// their argument.
+#[derive(Clone, Debug)]
+pub struct Nodes(pub(crate) Vec<NodeConfig>);
+
+impl From<NodeConfig> for Nodes {
+    fn from(node: NodeConfig) -> Self {
+        Nodes(vec![node])
+    }
+}
+
+impl From<&str> for Nodes {
+    fn from(addresses: &str) -> Self {
+        let mut parts: Vec<String> = Vec::new();
+        for part in addresses.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+            match parts.last_mut() {
+                // A comma also separates the Sentinels of one node, and the members of a cluster.
+                Some(node) if may_list_more(node) && scheme_length(part) == 0 => node.extend([",", part]),
+                _ => parts.push(part.to_owned()),
+            }
+        }
+        // The comma may be part of a password. Then refuse the whole text, without showing any of it.
+        let may_cut_password = parts
+            .windows(2)
+            .any(|pair| scheme_length(&pair[1]) == 0 && (pair[1].contains('@') || pair[0].contains("pass=")));
+        if may_cut_password || parts.is_empty() { NodeConfig::new(addresses).into() } else { parts.into() }
+    }
+}
+
+impl From<String> for Nodes {
+    fn from(addresses: String) -> Self {
+        addresses.as_str().into()
+    }
+}
+
+impl From<&String> for Nodes {
+    fn from(addresses: &String) -> Self {
+        addresses.as_str().into()
+    }
+}
+
+impl<N: Into<NodeConfig>> From<Vec<N>> for Nodes {
+    fn from(nodes: Vec<N>) -> Self {
+        Nodes(nodes.into_iter().map(Into::into).collect())
+    }
+}
+
+impl<N: Into<NodeConfig>, const COUNT: usize> From<[N; COUNT]> for Nodes {
+    fn from(nodes: [N; COUNT]) -> Self {
+        Nodes(nodes.into_iter().map(Into::into).collect())
+    }
+}
+
+impl<N: Into<NodeConfig> + Clone, const COUNT: usize> From<&[N; COUNT]> for Nodes {
+    fn from(nodes: &[N; COUNT]) -> Self {
+        nodes.as_slice().into()
+    }
+}
+
+impl<N: Into<NodeConfig> + Clone> From<&[N]> for Nodes {
+    fn from(nodes: &[N]) -> Self {
+        nodes.to_vec().into()
+    }
+}
+
+impl<N: Into<NodeConfig> + Clone> From<&Vec<N>> for Nodes {
+    fn from(nodes: &Vec<N>) -> Self {
+        nodes.clone().into()
+    }
+}
+
+impl From<&str> for NodeConfig {
+    fn from(address: &str) -> Self {
+        NodeConfig::new(address)
+    }
+}
+
+impl From<String> for NodeConfig {
+    fn from(address: String) -> Self {
+        NodeConfig::new(address)
+    }
+}
+
+impl fmt::Debug for NodeConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut config = f.debug_struct("NodeConfig");
+        config.field("address", &without_password(&self.address)).field("username", &self.username);
+        config.field("password", &self.password.as_ref().map(|_| "***")).field("database", &self.database);
+        config.field("login", &self.login.as_ref().map(|_| ".."));
+        config.field("sentinel_password", &self.sentinel_password.as_ref().map(|_| "***"));
+        config.field("sentinel_login", &self.sentinel_login.as_ref().map(|_| ".."));
+        config.field("appendfsync_always", &self.appendfsync_always);
+        config.field("connect_timeout", &self.connect_timeout);
+        #[cfg(feature = "tls")]
+        config
+            .field("ca_certificate", &self.certificates.authorities.as_ref().map(|_| ".."))
+            .field("client_certificate", &self.certificates.client.as_ref().map(|_| "***"));
+        config.finish()
+    }
+}
+
+/// Checks a connect timeout. `of` is the end of the error message. It names the node if the timeout is set for one node.
+pub(crate) fn check_connect_timeout(timeout: Duration, of: fmt::Arguments<'_>) -> Result<(), SettingsError> {
+    const LONGEST: Duration = Duration::from_secs(3600);
+    if timeout.is_zero() || timeout > LONGEST {
+        let bound = format_args!("above zero and at most {LONGEST:?}{of}");
+        return Err(SettingsError::new("connect_timeout", timeout, bound));
+    }
+    Ok(())
+}

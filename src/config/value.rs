@@ -1,0 +1,97 @@
+//! The grammar of values, which is the same in variables and in files.
+
+use std::time::Duration;
+
+use super::names::check_name;
+use crate::protocol::marker_recovery::FencingAfterDataLoss;
+use crate::protocol::restart_check::RestartProtection;
+use crate::protocol::settings::{Backoff, Renewal, WaitBy};
+use crate::protocol::text::SettingsError;
+
+/// The value of a setting, and the name that an error shows.
+pub(super) struct Text<'a> {
+    pub(super) name: &'static str,
+    pub(super) text: &'a str,
+}
+
+impl Text<'_> {
+    pub(super) fn refused(&self, bound: &str) -> SettingsError {
+        SettingsError::new(self.name, self.text, format_args!("{bound}"))
+    }
+
+    pub(super) fn checked_name(&self) -> Result<&str, SettingsError> {
+        check_name(self.text).map(|()| self.text).map_err(|bound| self.refused(bound))
+    }
+
+    pub(super) fn number<T: std::str::FromStr>(&self) -> Result<T, SettingsError> {
+        self.text.parse().map_err(|_| self.refused("a whole number"))
+    }
+
+    pub(super) fn boolean(&self) -> Result<bool, SettingsError> {
+        self.text.parse().map_err(|_| self.refused("true or false"))
+    }
+
+    pub(super) fn duration(&self) -> Result<Duration, SettingsError> {
+        self.parse_duration().ok_or_else(|| self.refused("a duration, such as 10s, 500ms or 2h"))
+    }
+
+    pub(super) fn renewal(&self) -> Result<Renewal, SettingsError> {
+        match self.text {
+            "while_held" => Ok(Renewal::WhileHeld),
+            "never" => Ok(Renewal::Never),
+            _ => self.duration_or("while_held or never").map(Renewal::Every),
+        }
+    }
+
+    pub(super) fn wait_by(&self) -> Result<WaitBy, SettingsError> {
+        match self.text {
+            "notification" => Ok(WaitBy::Notification),
+            _ => self.duration_or("notification").map(WaitBy::Polling),
+        }
+    }
+
+    pub(super) fn backoff(&self) -> Result<Backoff, SettingsError> {
+        let duration = |text| Text { text, ..*self }.duration();
+        match self.text.split_once("..") {
+            Some((shortest, longest)) => Ok(Backoff::exponential(duration(shortest)?, duration(longest)?)),
+            None => self.duration().map(Backoff::constant),
+        }
+    }
+
+    pub(super) fn restart_protection(&self) -> Result<RestartProtection, SettingsError> {
+        match self.text {
+            "standard" => Ok(RestartProtection::Standard),
+            "strict" => Ok(RestartProtection::Strict),
+            _ => Err(self.refused("standard or strict")),
+        }
+    }
+
+    pub(super) fn fencing_after_data_loss(&self) -> Result<FencingAfterDataLoss, SettingsError> {
+        match self.text {
+            "wait_for_all" => Ok(FencingAfterDataLoss::WaitForAll),
+            "trust_the_clock" => Ok(FencingAfterDataLoss::TrustTheClock),
+            "wait_for_an_operator" => Ok(FencingAfterDataLoss::WaitForAnOperator),
+            _ => Err(self.refused("wait_for_all, trust_the_clock or wait_for_an_operator")),
+        }
+    }
+
+    fn duration_or(&self, words: &str) -> Result<Duration, SettingsError> {
+        self.parse_duration()
+            .ok_or_else(|| self.refused(&format!("{words}, or a duration, such as 10s, 500ms or 2h")))
+    }
+
+    fn parse_duration(&self) -> Option<Duration> {
+        let text = self.text.trim();
+        let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit())?);
+        let number: u64 = number.parse().ok()?;
+        let seconds = match unit.trim_start() {
+            "ms" => return Some(Duration::from_millis(number)),
+            "s" => 1,
+            "m" | "min" => 60,
+            "h" => 3_600,
+            "d" => 86_400,
+            _ => return None,
+        };
+        number.checked_mul(seconds).map(Duration::from_secs)
+    }
+}

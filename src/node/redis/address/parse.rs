@@ -1,0 +1,306 @@
+//! Turns each [`NodeConfig`] into a [`Target`]. Everything is checked before the first connection. No error may show a password, so
+//! most errors hide a part of the address.
+
+use std::fmt;
+use std::sync::Arc;
+
+use redis::{ConnectionAddr, IntoConnectionInfo};
+use tokio::sync::watch;
+
+use super::lookup::{ClusterPart, Lookup, SentinelMaster};
+use super::target::{Directory, Target};
+use crate::config::address::{
+    DirectoryKind, LIST, LOGIN_IS_CUT, check_options, directory_scheme, is_host, is_list, is_login_cut,
+    take_appendfsync_always, without_tls, wrong_host,
+};
+use crate::config::login::{LoginSource, check_length};
+use crate::config::node::{NodeConfig, PasswordFiles, check_connect_timeout};
+use crate::config::redact::without_password;
+#[cfg(feature = "tls")]
+use crate::node::redis::transport::tls::Tls;
+use crate::protocol::command::HashTag;
+use crate::protocol::text::SettingsError;
+
+impl Target {
+    /// Parses all nodes of a client. Fails if there is none, if one is invalid, or if two have the same address.
+    pub(crate) fn all(configs: &[NodeConfig]) -> Result<Vec<Target>, SettingsError> {
+        if configs.is_empty() {
+            return Err(SettingsError::new("nodes", "", format_args!("at least 1 node")));
+        }
+        let mut targets: Vec<Target> = Vec::with_capacity(configs.len());
+        let parsed: Vec<_> = configs.iter().map(Target::parse).collect::<Result<_, _>>()?;
+        for mut target in parsed.into_iter().flat_map(Target::for_each_vote) {
+            // `mymaster` is the usual name, so two independent masters often have the same one. The same is true for clusters.
+            if target.directory.is_some() && targets.iter().any(|other| other.is_same(&target)) {
+                target.name = format!("{}#{}", target.name, targets.len() + 1);
+            }
+            if targets.iter().any(|other| other.is_same(&target)) {
+                let bound = format_args!("listed only once: each server has one vote");
+                return Err(SettingsError::new("nodes", target.name, bound));
+            }
+            targets.push(target);
+        }
+        let names: Vec<_> = targets.iter().map(Target::name).collect();
+        let all_names: Arc<str> = names.join(", ").into();
+        targets.iter_mut().for_each(|target| target.all_names = all_names.clone());
+        Ok(targets)
+    }
+
+    fn parse(config: &NodeConfig) -> Result<Target, SettingsError> {
+        match directory_scheme(config.address.trim()) {
+            (scheme, Some(DirectoryKind::Sentinel), rest) => {
+                return Target::parse_sentinels(config, scheme, rest);
+            }
+            (scheme, Some(DirectoryKind::Cluster), rest) => {
+                return Target::parse_cluster(config, scheme, rest);
+            }
+            _ => {}
+        }
+        let shown = without_password(&config.address);
+        let refused = |bound: fmt::Arguments<'_>| SettingsError::new("nodes", shown.as_str(), bound);
+        const FORMS: &str = "host, host:port, redis://host:port/db, rediss://host:port/db, redis+sentinel://host1,host2/mymaster or redis+unix:///path";
+        const PASSWORD: &str =
+            " (in a password, write @ as %40 and a comma as %2C, or use NodeConfig::password)";
+        let forms = format!("{FORMS}{}", if shown.contains("***") { PASSWORD } else { "" });
+        if config.address.trim_start_matches(['[', ' ']).starts_with(['"', '\'']) {
+            return Err(refused(format_args!("{LIST}")));
+        }
+        if config.address.contains(',') {
+            let bound = "one address for each node; in a password, write a comma as %2C";
+            return Err(SettingsError::new("nodes", "***", format_args!("{bound}")));
+        }
+        if is_list(config.address.trim()) {
+            return Err(refused(format_args!("{LIST}")));
+        }
+        let (url, secure) = without_tls(config.address.trim());
+        if secure && cfg!(not(feature = "tls")) {
+            return Err(refused(format_args!("without TLS, because the feature `tls` is not enabled")));
+        }
+        if secure && url.contains('#') {
+            return Err(refused(format_args!("without a fragment: certificates are always checked")));
+        }
+        let (url, appendfsync_always) = take_appendfsync_always(&url)?;
+        if let Some(bound) = wrong_host(&url) {
+            return Err(refused(format_args!("{bound}")));
+        }
+        // The error of the `redis` crate may contain the address, and so a password.
+        let info = url.as_str().into_connection_info().map_err(|_| refused(format_args!("{forms}")))?;
+        let name = match info.addr() {
+            // A `?` in the password has cut the URL. The host is then a part of the password, and would be shown as the
+            // node's name.
+            ConnectionAddr::Tcp(..) if is_login_cut(&url) => {
+                return Err(refused(format_args!("{LOGIN_IS_CUT}")));
+            }
+            // The operating system would read 25000 as the IP address 0.0.97.168.
+            ConnectionAddr::Tcp(host, _)
+                if host.bytes().all(|digit| digit.is_ascii_digit()) && !host.is_empty() =>
+            {
+                return Err(refused(format_args!(
+                    "a host name or an IP address; a port follows its host: host:6379"
+                )));
+            }
+            // The host may be a part of a password.
+            ConnectionAddr::Tcp(host, _) if !host.is_empty() && !is_host(host) => {
+                return Err(SettingsError::new("nodes", "***", format_args!("{FORMS}{PASSWORD}")));
+            }
+            ConnectionAddr::Tcp(host, port) if !host.is_empty() && *port > 0 => format!("{host}:{port}"),
+            ConnectionAddr::Unix(path) => path.display().to_string(),
+            _ => return Err(refused(format_args!("{forms}"))),
+        };
+        if let Some(timeout) = config.connect_timeout {
+            check_connect_timeout(timeout, format_args!(" for {shown}"))?;
+        }
+        let is_socket = matches!(info.addr(), ConnectionAddr::Unix(_));
+        let mut login = info.redis_settings().clone();
+        check_options(&url, is_socket, login.db()).map_err(|bound| refused(format_args!("{bound}")))?;
+        let has_password = config.password.is_some() || login.password().is_some_and(|text| !text.is_empty());
+        let client_file = config.client_files.server.clone().filter(|_| !has_password);
+        let source =
+            config.login.clone().or(client_file.map(|path| LoginSource::file("password_file", path)));
+        source.iter().try_for_each(LoginSource::check)?;
+        if let Some(username) = &config.username {
+            login = login.set_username(username);
+        }
+        if let Some(password) = &config.password {
+            login = login.set_password(password);
+        }
+        if let Some(database) = config.database {
+            login = login.set_db(database);
+        }
+        check_length("username", login.username().unwrap_or_default())?;
+        check_length("password", login.password().unwrap_or_default())?;
+        // Without a password, the client would not log in, and the server would treat it as the user `default`.
+        if login.password().is_none() && login.username().is_some_and(|username| !username.is_empty()) {
+            login = login.set_password("");
+        }
+        #[cfg(feature = "tls")]
+        let tls = match info.addr() {
+            ConnectionAddr::Tcp(host, _) if secure => Some(Tls::read(host, &shown, &config.certificates)?),
+            _ if config.certificates.is_empty() => None,
+            _ => return Err(refused(format_args!("a rediss:// address, because it has certificates"))),
+        };
+        Ok(Target {
+            info: info.set_redis_settings(login),
+            name,
+            all_names: Arc::default(),
+            directory: None,
+            login: source,
+            is_sentinel: false,
+            appendfsync_always: config.appendfsync_always || appendfsync_always,
+            connect_timeout: config.connect_timeout,
+            #[cfg(feature = "tls")]
+            tls,
+        })
+    }
+
+    /// Parses `user:password@host1,host2/master/database`, with the Sentinels at `host1` and `host2`.
+    fn parse_sentinels(config: &NodeConfig, scheme: &str, rest: &str) -> Result<Target, SettingsError> {
+        let shown = without_password(&config.address);
+        let refused = |bound: &str| SettingsError::new("nodes", shown.as_str(), format_args!("{bound}"));
+        if is_login_cut(rest) {
+            return Err(refused(LOGIN_IS_CUT));
+        }
+        if rest.contains("://") {
+            return Err(refused(LIST));
+        }
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (login, place) = place.split_at(place.rfind('@').map_or(0, |end| end + 1));
+        let (hosts, path) = place.split_once('/').unwrap_or((place, ""));
+        let (master, database) = path.split_once('/').unwrap_or((path, ""));
+        let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if hosts.is_empty() || master.is_empty() || !master.bytes().all(is_in_name) {
+            const FORM: &str =
+                "redis+sentinel://host1,host2/mymaster: the Sentinels, and their name for the master";
+            return Err(refused(FORM));
+        }
+        if config.appendfsync_always || query.contains("appendfsync_always") {
+            return Err(refused("without appendfsync_always: a promoted replica may have lost writes"));
+        }
+        let (mut hosts, mut username, mut password) = (hosts.split(',').collect::<Vec<_>>(), "", "");
+        for option in query.split('&').filter(|option| !option.is_empty()) {
+            match option.split_once('=') {
+                Some(("sentinel", host)) => hosts.push(host),
+                Some(("sentinel_username", value)) => username = value,
+                Some(("sentinel_password", value)) => password = value,
+                _ => {
+                    return Err(refused(
+                        "without options, except sentinel, sentinel_username and sentinel_password",
+                    ));
+                }
+            }
+        }
+        let sentinel_login = match (username, password) {
+            ("", "") => String::new(),
+            _ => format!("{username}:{password}@"),
+        };
+        check_length("sentinel_password", config.sentinel_password.as_deref().unwrap_or_default())?;
+        let has_password = config.sentinel_password.is_some() || !password.is_empty();
+        let client_file = config.client_files.sentinels.clone().filter(|_| !has_password);
+        let client_file = client_file.map(|path| LoginSource::file("sentinel_password_file", path));
+        let source = config.sentinel_login.clone().or(client_file);
+        let sentinel = |host: &&str| {
+            let host = host.trim();
+            let port = if host.ends_with(']') || !host.contains(':') { ":26379" } else { "" };
+            let sentinel = Target::parse(&NodeConfig {
+                address: format!("{scheme}://{sentinel_login}{host}{port}"),
+                username: None,
+                password: config.sentinel_password.clone(),
+                login: source.clone(),
+                client_files: PasswordFiles::default(),
+                database: None,
+                ..config.clone()
+            });
+            sentinel.map(|sentinel| Target { is_sentinel: true, ..sentinel })
+        };
+        let directory = Directory {
+            hosts: hosts.iter().map(sentinel).collect::<Result<_, _>>()?,
+            lookup: Lookup::Name(SentinelMaster { name: master.into(), reported: watch::Sender::default() }),
+        };
+        let address = format!("{scheme}://{login}{}/{database}", hosts[0].trim());
+        let server = Target::parse(&NodeConfig { address, ..config.clone() })?;
+        Ok(Target { name: master.to_owned(), directory: Some(directory), ..server })
+    }
+
+    /// Parses `user:password@host1,host2/tag?votes=3`, with any members of a Redis Cluster.
+    fn parse_cluster(config: &NodeConfig, scheme: &str, rest: &str) -> Result<Target, SettingsError> {
+        let shown = without_password(&config.address);
+        let refused = |bound: &str| SettingsError::new("nodes", shown.as_str(), format_args!("{bound}"));
+        if is_login_cut(rest) {
+            return Err(refused(LOGIN_IS_CUT));
+        }
+        if rest.contains("://") {
+            return Err(refused(LIST));
+        }
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (login, place) = place.split_at(place.rfind('@').map_or(0, |end| end + 1));
+        let (hosts, tag) = place.split_once('/').unwrap_or((place, ""));
+        let is_in_tag = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if hosts.is_empty() || !tag.bytes().all(is_in_tag) {
+            return Err(refused("redis+cluster://host1,host2: some members of the cluster"));
+        }
+        let is_number = !tag.is_empty() && tag.bytes().all(|digit| digit.is_ascii_digit());
+        if is_number || config.database.is_some_and(|database| database != 0) {
+            return Err(refused("without a database: a Redis Cluster has only one"));
+        }
+        if config.appendfsync_always || query.contains("appendfsync_always") {
+            return Err(refused("without appendfsync_always: a promoted replica may have lost writes"));
+        }
+        let votes = match query {
+            "" | "votes=1" => 1,
+            // With other tags, two nodes could be on the same master.
+            "votes=3" if !tag.is_empty() => return Err(refused("without /TAG, because it has votes=3")),
+            "votes=3" => 3,
+            _ => return Err(refused("without options, except votes=1 or votes=3")),
+        };
+        let member = |host: &str| {
+            let address = format!("{scheme}://{login}{}", host.trim());
+            let member = Target::parse(&NodeConfig { address, database: None, ..config.clone() })?;
+            #[cfg(feature = "tls")]
+            let member = Target { tls: member.tls.clone().map(Tls::for_all_members), ..member };
+            Ok(member)
+        };
+        let hosts: Vec<Target> = hosts.split(',').map(member).collect::<Result<_, _>>()?;
+        let tag = if tag.is_empty() { "redlock" } else { tag };
+        let part = ClusterPart {
+            tag: HashTag::new(tag),
+            votes,
+            shared_tag: HashTag::new(tag),
+            agreement: Arc::default(),
+            known_masters: Arc::default(),
+            noticed: Arc::default(),
+        };
+        let server = hosts[0].clone();
+        let directory = Some(Directory { hosts, lookup: Lookup::Slot(part) });
+        Ok(Target { name: tag.to_owned(), directory, ..server })
+    }
+
+    /// Returns one node for each vote. A Redis Cluster can be three nodes: the hash slots of `redlock1` to `redlock3` are on three masters in
+    /// every evenly divided cluster of 3 to 24 masters.
+    fn for_each_vote(self) -> Vec<Target> {
+        let Some(Directory { hosts, lookup: Lookup::Slot(part) }) = &self.directory else {
+            return vec![self];
+        };
+        if part.votes == 1 {
+            return vec![self];
+        }
+        let node = |number: usize| {
+            let name = format!("{}{number}", self.name);
+            let part = ClusterPart { tag: HashTag::new(&name), noticed: Arc::default(), ..part.clone() };
+            let directory = Directory { hosts: hosts.clone(), lookup: Lookup::Slot(part) };
+            Target { name, directory: Some(directory), ..self.clone() }
+        };
+        (1..=part.votes).map(node).collect()
+    }
+
+    /// Host names are not case-sensitive, but paths are.
+    fn is_same(&self, other: &Target) -> bool {
+        match self.info.addr() {
+            ConnectionAddr::Unix(_) => self.name == other.name,
+            _ => self.name.eq_ignore_ascii_case(&other.name),
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "parse_tests.rs"]
+mod tests;

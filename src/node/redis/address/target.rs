@@ -1,0 +1,193 @@
+//! The checked settings of a node: where to connect, and how to log in.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{ConnectionAddr, ConnectionInfo};
+use tokio::time::Instant as Timer;
+
+use super::lookup::{Address, ClusterPart, Lookup};
+use crate::config::login::{Login, LoginSource};
+#[cfg(feature = "tls")]
+use crate::node::redis::transport::tls::Tls;
+use crate::protocol::text::printable;
+
+/// The parsed and checked settings of a node.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(super) info: ConnectionInfo,
+    /// The address, the name of the master, or the tag of all keys in a cluster.
+    pub(super) name: String,
+    /// The names of all nodes of the client.
+    pub(super) all_names: Arc<str>,
+    /// `None` if the server has a fixed address. Otherwise, the address in `info` is not used.
+    pub(super) directory: Option<Directory>,
+    /// Replaces the login in `info` at each connect.
+    pub(super) login: Option<LoginSource>,
+    /// A Sentinel has other settings for its login than a server.
+    pub(super) is_sentinel: bool,
+    pub(super) appendfsync_always: bool,
+    pub(super) connect_timeout: Option<Duration>,
+    #[cfg(feature = "tls")]
+    pub(super) tls: Option<Tls>,
+}
+
+/// Where to ask for the address of a server.
+#[derive(Clone)]
+pub(crate) struct Directory {
+    pub(crate) hosts: Vec<Target>,
+    pub(crate) lookup: Lookup,
+}
+
+impl Target {
+    /// Returns the same settings for a server or a Sentinel that others have named.
+    pub(crate) fn at(&self, address: &Address) -> Result<Target, String> {
+        Ok(Target {
+            info: self.info.clone().set_addr(ConnectionAddr::Tcp(address.host.clone(), address.port)),
+            #[cfg(feature = "tls")]
+            tls: self.tls.as_ref().map(|tls| tls.with_host(&address.host)).transpose()?,
+            ..self.clone()
+        })
+    }
+
+    /// Returns the address that the user has configured.
+    pub(crate) fn address(&self) -> Address {
+        match self.info.addr() {
+            ConnectionAddr::Tcp(host, port) => Address { host: host.clone(), port: *port },
+            other => Address { host: other.to_string(), port: 0 },
+        }
+    }
+
+    /// Returns the address that the user must write if this server is a member of a Redis Cluster.
+    pub(crate) fn as_cluster(&self, votes: usize) -> String {
+        let options = if votes == 3 { "?votes=3" } else { "" };
+        #[cfg(feature = "tls")]
+        let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
+        #[cfg(not(feature = "tls"))]
+        let scheme = "redis";
+        match self.info.addr() {
+            ConnectionAddr::Tcp(host, port) if host.contains(':') => {
+                format!("{scheme}+cluster://[{host}]:{port}{options}")
+            }
+            ConnectionAddr::Tcp(host, port) => format!("{scheme}+cluster://{host}:{port}{options}"),
+            _ => format!("{scheme}+cluster://host1,host2{options}"),
+        }
+    }
+
+    /// Asks for the logins of this node, and returns the same settings for one attempt to connect. Until the deadline, all connections
+    /// use these logins. Later ones, such as a reconnect to a Sentinel, ask again.
+    pub(crate) async fn for_attempt(&self, deadline: Timer) -> Result<Target, String> {
+        let pin = async |source: &Option<LoginSource>| match source {
+            Some(source) => source.pinned_until(deadline).await.map(Some),
+            None => Ok(None),
+        };
+        let mut node = Target { login: pin(&self.login).await?, ..self.clone() };
+        if let Some(Directory { hosts, lookup }) = &mut node.directory {
+            let login = match lookup {
+                Lookup::Name(_) => pin(&hosts[0].login).await?,
+                Lookup::Slot(_) => node.login.clone(),
+            };
+            hosts.iter_mut().for_each(|host| host.login.clone_from(&login));
+        }
+        Ok(node)
+    }
+
+    /// Returns the same settings with the login that is valid now.
+    pub(crate) async fn with_current_login(&self) -> Result<Cow<'_, Target>, String> {
+        let Some(source) = &self.login else { return Ok(Cow::Borrowed(self)) };
+        let Login { username, password } = source.ask().await?;
+        let mut login = self.info.redis_settings().clone().set_password(password);
+        if let Some(username) = username {
+            login = login.set_username(username);
+        }
+        Ok(Cow::Owned(Target { info: self.info.clone().set_redis_settings(login), ..self.clone() }))
+    }
+
+    /// Explains why the server has rejected the login. The remedy depends on where the password came from.
+    pub(crate) fn explain_rejection(&self) -> String {
+        let login = self.info.redis_settings();
+        let (username, Some(password)) = (login.username().unwrap_or_default(), login.password()) else {
+            let settings =
+                if self.is_sentinel { " (set sentinel_password or sentinel_password_file)" } else { "" };
+            return format!("a password is required{settings}");
+        };
+        match &self.login {
+            Some(source) => return source.explain_rejection(password),
+            None if username.trim() != username || password.trim() != password => {
+                "wrong user name or password (one of them begins or ends with whitespace)"
+            }
+            None if self.is_sentinel => "wrong user name or password (check sentinel_username and sentinel_password)",
+            None if password.is_empty() => {
+                "this user does not exist or has a password (write redis://user:password@host, or without a user redis://:password@host)"
+            }
+            None => "wrong user name or password (in an address, write @ as %40)",
+        }
+        .to_owned()
+    }
+
+    /// Returns the name of the node for logs and errors, without the login. It must be the same in all clients.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the names of all nodes of the client, separated by commas.
+    pub(crate) fn all_names(&self) -> &Arc<str> {
+        &self.all_names
+    }
+
+    /// Returns the names of the nodes that are reached over the network without TLS, if other nodes use TLS.
+    #[cfg(feature = "tls")]
+    pub(crate) fn nodes_missing_tls(targets: &[Target]) -> Vec<&str> {
+        let is_plain =
+            |target: &&Target| target.tls.is_none() && matches!(target.info.addr(), ConnectionAddr::Tcp(..));
+        let uses_tls = targets.iter().any(|target| target.tls.is_some());
+        targets.iter().filter(|_| uses_tls).filter(is_plain).map(Target::name).collect()
+    }
+
+    /// Prepares text from this server for errors and logs. The password is replaced, because a server can repeat it
+    /// anywhere.
+    pub(crate) fn printable(&self, text: &str) -> String {
+        match self.info.redis_settings().password() {
+            None | Some("") => printable(text),
+            Some(password) => printable(&text.replace(password, "***")),
+        }
+    }
+
+    /// Whether the operator states that this server keeps all data when it restarts.
+    pub(crate) fn appendfsync_always(&self) -> bool {
+        self.appendfsync_always
+    }
+
+    /// Returns the connect timeout of this node, if it has its own.
+    pub(crate) fn connect_timeout(&self) -> Option<Duration> {
+        self.connect_timeout
+    }
+
+    pub(crate) fn info(&self) -> &ConnectionInfo {
+        &self.info
+    }
+
+    pub(crate) fn directory(&self) -> Option<&Directory> {
+        self.directory.as_ref()
+    }
+
+    /// Returns the part of the Redis Cluster that is this node. `None` if the node is not in a cluster.
+    pub(crate) fn cluster_part(&self) -> Option<&ClusterPart> {
+        match &self.directory {
+            Some(Directory { lookup: Lookup::Slot(part), .. }) => Some(part),
+            _ => None,
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    pub(crate) fn tls(&self) -> Option<&Tls> {
+        self.tls.as_ref()
+    }
+
+    /// Returns the settings for a member of a cluster whose certificate contains the configured name, not its own.
+    #[cfg(feature = "tls")]
+    pub(crate) fn with_configured_name(&self) -> Option<Target> {
+        Some(Target { tls: Some(self.tls.as_ref()?.with_configured_name()?), ..self.clone() })
+    }
+}

@@ -1,0 +1,54 @@
+//! Whether a node is connected, as its task reports it to the rest of the client.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+/// The state of the connection.
+#[derive(Clone, Debug)]
+pub(crate) enum ConnectionState {
+    /// The first attempt to connect is running.
+    Connecting,
+    Up(Peer),
+    Down(String),
+    /// The server was reached, but it can never vote. The task keeps trying, because the address may lead to another
+    /// server later. The second vote on a master of a Redis Cluster has this state, too, although it stays connected.
+    Unfit(String),
+}
+
+impl ConnectionState {
+    /// Waits for the end of the first attempt to connect. Returns whether it was successful.
+    pub(crate) async fn first_attempt_succeeds(state: &mut watch::Receiver<ConnectionState>) -> bool {
+        match state.wait_for(|state| !matches!(state, ConnectionState::Connecting)).await {
+            Ok(state) => matches!(*state, ConnectionState::Up(_)),
+            Err(_) => false,
+        }
+    }
+
+    /// Returns why the node is not connected, as text for users.
+    pub(crate) fn reason(&self) -> Option<String> {
+        match self {
+            ConnectionState::Connecting => Some("still connecting".to_owned()),
+            ConnectionState::Up(_) => None,
+            ConnectionState::Down(reason) | ConnectionState::Unfit(reason) => Some(reason.clone()),
+        }
+    }
+
+    /// Returns `true` if the server was reached, but can never vote.
+    pub(crate) fn is_unfit(&self) -> bool {
+        matches!(self, ConnectionState::Unfit(_))
+    }
+}
+
+/// What diagnostics need to know about the connected server.
+#[derive(Clone, Debug)]
+pub(crate) struct Peer {
+    /// The address that the Sentinels or the members of a cluster have named. `None` if the server has a fixed address.
+    pub(super) address: Option<Arc<str>>,
+    /// The server is the only master of a Redis Cluster.
+    pub(super) is_only_master: bool,
+    /// The last reason why the server could not vote. It is kept when the server can vote again.
+    pub(super) why: Arc<str>,
+    pub(super) contradicting_setting: Option<Arc<str>>,
+    pub(super) cannot_notify_because: Option<&'static str>,
+}

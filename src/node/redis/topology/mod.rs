@@ -1,0 +1,13 @@
+//! Finds the master of a node, with Sentinels or in a Redis Cluster.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `cluster.rs` | reads how a Redis Cluster divides the keys between its servers |
+//! | `directory.rs` | asks Sentinels or the members of a cluster which server is the master |
+//! | `votes.rs` | makes all clients of a cluster use the same number of votes |
+//! | `discovery.rs` | connects to the master, and notices when it is replaced |
+
+pub(super) mod cluster;
+mod directory;
+pub(super) mod discovery;
+mod votes;
