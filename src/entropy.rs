@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::protocol::command::LeaseId;
 use crate::protocol::event::RandomNumbers;
+use crate::protocol::wire::LeaseId;
 
 pub(crate) trait Entropy: Send + Sync + 'static {
     /// Returns a new, unique `LeaseId`, and a uniformly distributed jitter.

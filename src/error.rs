@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::protocol::command::{Key, Value};
 use crate::protocol::event::{AcquireFailure, FailureReason, ReleaseOutcome};
 use crate::protocol::report::Report;
 pub use crate::protocol::text::SettingsError;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Key, Value};
 
 /// Why a lock was not acquired, or a candidate was not elected. The client does not hold the lock.
 ///

@@ -98,8 +98,8 @@ pub use error::{
     AcquireError, BootstrapError, ConnectError, ExtendError, Held, InspectError, ProclaimError, ReleaseError,
     RunError, SettingsError, ValidityError,
 };
-pub use protocol::fence::FencingToken;
-pub use protocol::marker_recovery::FencingAfterDataLoss;
+pub use protocol::fencing::recovery::FencingAfterDataLoss;
+pub use protocol::fencing::token::FencingToken;
 pub use protocol::report::{NodeReport, Report};
 pub use protocol::restart_check::RestartProtection;
 pub use protocol::settings::{Backoff, Renewal, WaitBy};

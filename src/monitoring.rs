@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use tracing::field::Empty;
 use tracing::{Span, debug_span};
 
-use crate::protocol::command::Key;
 use crate::protocol::event::Loss;
+use crate::protocol::wire::Key;
 use crate::sync::lock;
 
 /// The target of all log messages and spans. So the log filters of users do not depend on module names.

@@ -10,7 +10,7 @@ use crate::config::client::ClientConfig;
 use crate::config::node::Nodes;
 use crate::error::SettingsError;
 use crate::node::memory::MemoryGroup;
-use crate::protocol::marker_recovery::FencingAfterDataLoss;
+use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::restart_check::RestartProtection;
 use crate::protocol::settings::{Backoff, Renewal, WaitBy};
 use crate::protocol::text::printable;

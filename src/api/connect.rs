@@ -22,11 +22,11 @@ use crate::node::memory::{MemoryClient, MemoryContext};
 use crate::node::read_only::ReadOnlyNode;
 use crate::node::redis::{ConnectionState, NodeContext, RedisNode, SharedVoters, Target, Timeouts};
 use crate::node::{Node, NodeEvents};
-use crate::protocol::command::Waiter;
 use crate::protocol::restart_check::{RestartCheck, Voters};
 use crate::protocol::settings::{
     DEFAULT_ACQUIRE_TIMEOUT, LockConfig, check_acquire_timeout, check_namespace, check_signature,
 };
+use crate::protocol::wire::Waiter;
 
 impl Redlock {
     /// Connects to one Redis or Valkey server, or to several independent ones, with default settings.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::node::{Facts, ServerInfo};
-use crate::protocol::command::Unknown;
-use crate::protocol::marker::SharedConfig;
+use crate::protocol::fencing::marker::SharedConfig;
 use crate::protocol::report::{NodeReport, Report};
 use crate::protocol::settings::LockConfig;
+use crate::protocol::wire::Unknown;
 
 /// The state of all nodes, with problems and advice. Returned by [`Redlock::diagnose`](crate::Redlock::diagnose).
 ///

@@ -20,11 +20,11 @@ use crate::client::{Client, recovery};
 use crate::error::BootstrapError;
 use crate::node::Facts;
 use crate::node::memory::MemoryClient;
-use crate::protocol::command::{Answer, Command, Key};
 use crate::protocol::report::Report;
 use crate::protocol::round::Round;
 use crate::protocol::settings::check_namespace;
 use crate::protocol::text::printable;
+use crate::protocol::wire::{Answer, Command, Key};
 
 /// A client of one Redis server, or of several independent ones. Cheap to clone; all clones share their connections.
 ///

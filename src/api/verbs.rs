@@ -19,7 +19,7 @@ use crate::api::lock::semaphore::Semaphore;
 use crate::api::lock::set::MutexAll;
 use crate::api::work::{FutureOf, Returns};
 use crate::error::{AcquireError, InspectError, RunError};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 
 /// The first lines of an example. `$lock` is the code that creates the lock.
 macro_rules! example {

@@ -12,10 +12,10 @@ use crate::clock::sleep_until;
 use crate::error::{AcquireError, Held};
 use crate::monitoring::AcquireTimer;
 use crate::protocol::claim::Claim;
-use crate::protocol::command::Key;
+use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::event::Event;
-use crate::protocol::retry::AcquireDeadline;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::Key;
 
 /// Why a node cannot vote for fenced locks yet.
 const MARKER_IS_MISSING: &str =

@@ -12,12 +12,12 @@ use crate::clock::{Clock, sleep_until};
 use crate::entropy::Entropy;
 use crate::node::memory::Host;
 use crate::node::{Listener, Node, ReplySender};
-use crate::protocol::command::{Command, Key, NodeAnswer, NodeIndex};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::restart_check::Voters;
 use crate::protocol::round::{Round, RoundId};
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, Key, NodeAnswer, NodeIndex};
 use crate::sync::lock;
 
 /// Shared by all claims of a client.

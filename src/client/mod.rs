@@ -30,9 +30,9 @@ use self::script_check::ScriptCheck;
 use crate::clock::sleep_until;
 use crate::monitoring;
 use crate::node::memory::MemoryClient;
-use crate::protocol::command::{Command, Key, Signature};
-use crate::protocol::marker_recovery::FencingAfterDataLoss;
+use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::settings::{LockConfig, LockOptions};
+use crate::protocol::wire::{Command, Key, Signature};
 
 pub(crate) mod acquire;
 pub(crate) mod active_claim;

@@ -14,7 +14,7 @@ use foldhash::fast::RandomState;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-use crate::protocol::command::Key;
+use crate::protocol::wire::Key;
 use crate::sync::lock;
 
 /// The maximum number of hand-offs in a row while other clients wait.

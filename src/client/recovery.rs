@@ -1,5 +1,5 @@
 //! Lets nodes vote for the fenced locks and elections of one namespace, if it is new, or if nodes have lost their
-//! data. [`marker_recovery`](crate::protocol::marker_recovery) makes the decisions, and this file sends the commands.
+//! data. [`recovery`](crate::protocol::fencing::recovery) makes the decisions, and this file sends the commands.
 //! It also remembers the largest fencing token that this client has seen.
 
 use std::sync::{Arc, Mutex, Weak};
@@ -10,18 +10,18 @@ use tokio::sync::{Notify, watch};
 use crate::client::context::ClientContext;
 use crate::clock::{Clock, sleep_until};
 use crate::node::{Listener, ReplySender};
-use crate::protocol::attempt::LockKind;
-use crate::protocol::command::{
-    Answer, Command, Intent, Key, MarkerReport, NodeAnswer, NodeIndex, Refusal, Unknown,
-};
+use crate::protocol::claim::attempt::LockKind;
 use crate::protocol::event::Action;
-use crate::protocol::fence::{FencingToken, Proposer};
-use crate::protocol::marker::{Nonce, SharedConfig};
-use crate::protocol::marker_recovery::{FencingAfterDataLoss, MarkerRecovery, learn_floor};
+use crate::protocol::fencing::marker::{Nonce, SharedConfig};
+use crate::protocol::fencing::recovery::{FencingAfterDataLoss, MarkerRecovery, learn_floor};
+use crate::protocol::fencing::token::{FencingToken, Proposer};
 use crate::protocol::round::{Round, RoundId};
 use crate::protocol::settings::{LONGEST_TTL, LockConfig};
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{
+    Answer, Command, Intent, Key, MarkerReport, NodeAnswer, NodeIndex, Refusal, Unknown,
+};
 use crate::sync::lock;
 
 /// Node recovery for one namespace.

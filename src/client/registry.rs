@@ -10,10 +10,10 @@ use crate::client::context::ClientContext;
 use crate::client::recovery::NodeRecovery;
 use crate::client::renewals::Renewals;
 use crate::node::NodeEvents;
-use crate::protocol::command::{Key, NodeIndex};
 use crate::protocol::event::Event;
-use crate::protocol::marker_recovery::FencingAfterDataLoss;
+use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::settings::LockConfig;
+use crate::protocol::wire::{Key, NodeIndex};
 use crate::sync::lock;
 
 /// What the registry needs from a claim.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use crate::client::Client;
 use crate::client::active_claim::{CheckedLock, Purpose};
 use crate::error::SettingsError;
-use crate::protocol::command::{Key, Signature};
-use crate::protocol::retry::AcquireDeadline;
+use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::settings::{
     DEFAULT_ACQUIRE_TIMEOUT, LockOptions, check_acquire_timeout, check_namespace, check_resource,
     check_signature,
 };
+use crate::protocol::wire::{Key, Signature};
 
 /// Always in an `Arc`: each call owns a clone, so that its future borrows nothing.
 #[derive(Clone)]

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use crate::client::context::ClientContext;
-use crate::protocol::command::{Answer, Command, Key, NodeIndex, NotifyNext, Refusal, Unknown, Value};
-use crate::protocol::marker::VoteCheck;
+use crate::protocol::fencing::marker::VoteCheck;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Ttl;
+use crate::protocol::wire::{Answer, Command, Key, NodeIndex, NotifyNext, Refusal, Unknown, Value};
 
 /// The answers of the nodes, in one round for each script. The default has found no problem.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::node::{NodeConfig, PasswordFiles};
 use super::value::Text;
-use crate::protocol::marker_recovery::FencingAfterDataLoss;
+use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::restart_check::RestartProtection;
 use crate::protocol::settings::{DEFAULT_NAMESPACE, LockOptions, Renewal};
 use crate::protocol::text::SettingsError;

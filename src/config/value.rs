@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::names::check_name;
-use crate::protocol::marker_recovery::FencingAfterDataLoss;
+use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::restart_check::RestartProtection;
 use crate::protocol::settings::{Backoff, Renewal, WaitBy};
 use crate::protocol::text::SettingsError;

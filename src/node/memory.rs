@@ -18,15 +18,15 @@ use tokio::sync::watch;
 use super::{Listener, Node, NodeEvents, ReplySender, Watcher};
 use crate::clock::{Clock, RuntimeClock, sleep_until};
 use crate::entropy::{Entropy, SeededEntropy};
-use crate::protocol::command::{Answer, Command, Key, NodeAnswer, NodeIndex, Unknown, Value, Waiter};
-use crate::protocol::fence::FencingToken;
-use crate::protocol::marker::{Process, VoteCheck};
+use crate::protocol::fencing::marker::{Process, VoteCheck};
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::restart_check::{Identity, InfoReply, Voters};
 use crate::protocol::round::RoundId;
 use crate::protocol::session::{SentCommand, Session};
 use crate::protocol::settings::LockConfig;
 use crate::protocol::store::{Messenger, Store};
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Answer, Command, Key, NodeAnswer, NodeIndex, Unknown, Value, Waiter};
 use crate::sync::lock;
 
 /// The number of a client, in the order in which the clients connected.
@@ -902,9 +902,9 @@ impl NodeClock {
 mod tests {
     use super::*;
     use crate::node::Listener;
-    use crate::protocol::command::NodeIndex;
     use crate::protocol::round::RoundId;
     use crate::protocol::time::Ttl;
+    use crate::protocol::wire::NodeIndex;
 
     const fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)
@@ -945,7 +945,7 @@ mod tests {
                     value,
                     linger: Ttl::ZERO,
                     retry_for: ms(1_000),
-                    notify: crate::protocol::command::NotifyNext::No,
+                    notify: crate::protocol::wire::NotifyNext::No,
                 },
             };
             self.node.submit(client, command, ReplySender::new(self.ear.clone(), RoundId(round), 0));

@@ -5,9 +5,9 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::protocol::command::{Answer, Command, Key, NodeAnswer, NodeIndex, Refusal, Unknown, Value};
 use crate::protocol::round::RoundId;
 use crate::protocol::time::Ttl;
+use crate::protocol::wire::{Answer, Command, Key, NodeAnswer, NodeIndex, Refusal, Unknown, Value};
 
 pub(crate) mod memory;
 pub(crate) mod read_only;
@@ -124,7 +124,7 @@ pub(crate) struct ServerInfo {
     pub stored_settings: Option<StoredSettings>,
 }
 
-/// The [shared settings](crate::protocol::marker::SharedConfig) in a marker.
+/// The [shared settings](crate::protocol::fencing::marker::SharedConfig) in a marker.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredSettings {
     pub fingerprint: u64,

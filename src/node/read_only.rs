@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{ConnectedFuture, FactsFuture, Node, ReplySender};
-use crate::protocol::command::{Answer, Command, Key, Refusal, Unknown};
+use crate::protocol::wire::{Answer, Command, Key, Refusal, Unknown};
 
 /// Refuses all commands that could change the data of the node.
 pub(crate) struct ReadOnlyNode(pub(crate) Arc<dyn Node>);

@@ -9,12 +9,12 @@
 use std::fmt;
 use std::ops::Range;
 
-use super::command::{Answer, Command, Key, LeaseId, NodeAnswer, NodeIndex, Signature, Unknown, Value};
 use super::quorum::Quorum;
 use super::report::Report;
 use super::round::{Round, RoundId};
 use super::settings::LockConfig;
 use super::time::{Instant, Ttl};
+use super::wire::{Answer, Command, Key, LeaseId, NodeAnswer, NodeIndex, Signature, Unknown, Value};
 
 /// Input of a claim. Each event also reports the current time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -12,14 +12,14 @@
 
 use std::time::Duration;
 
-use super::command::{Answer, KeyState, Proclamation, Value};
 use super::quorum::Quorum;
 use super::round::Round;
+use super::wire::{Answer, KeyState, Proclamation, Value};
 
 /// Maximum length of the text, in bytes.
 pub const LONGEST_PROCLAMATION: usize = 4_096;
 
-/// Result of a round of [`Follow`](super::command::Command::Follow).
+/// Result of a round of [`Follow`](super::wire::Command::Follow).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reading {
     /// Too few answers.
@@ -85,10 +85,10 @@ mod tests {
     use proptest::prelude::{any, prop_assert_eq};
 
     use super::*;
-    use crate::protocol::command::{LeaseId, NodeAnswer, ProclamationParts, Signature, Unknown};
-    use crate::protocol::fence::FencingToken;
+    use crate::protocol::fencing::token::FencingToken;
     use crate::protocol::round::RoundId;
     use crate::protocol::time::Instant;
+    use crate::protocol::wire::{LeaseId, NodeAnswer, ProclamationParts, Signature, Unknown};
     use crate::random;
 
     fn value(letter: char) -> Value {

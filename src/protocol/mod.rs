@@ -5,12 +5,11 @@
 //!
 //! 1. [`quorum`]: when a majority has decided.
 //! 2. [`time`]: how long a majority excludes all other clients.
-//! 3. [`command`] and [`store`]: the commands to a node, and their effect.
-//! 4. [`session`]: what a client remembers about one node. [`restart_check`]: which nodes can vote. For fenced locks and
-//!    elections: [`marker`] and [`marker_recovery`].
+//! 3. [`wire`] and [`store`]: the commands to a node, and their effect.
+//! 4. [`session`]: what a client remembers about one node. [`restart_check`]: which nodes can vote.
 //! 5. [`event`]: what goes into a claim, and what comes out.
-//! 6. [`claim`]: the life of one lock. It uses [`attempt`], [`retry`] and [`held_lock`], and each of them uses [`round`].
-//! 7. [`fence`]: why fencing tokens increase. [`leading`]: how observers find the leader of an election.
+//! 6. [`claim`]: the life of one lock. Each of its steps is a [`round`].
+//! 7. [`fencing`]: why fencing tokens increase. [`leading`]: how observers find the leader of an election.
 //! 8. [`once`]: when a job runs, and why it does not run again after a success.
 //!
 //! # Assumptions
@@ -19,7 +18,7 @@
 //!   [`Drift`](time::Drift). A clock that *jumps* breaks this assumption.
 //! * **A2, data.** A node keeps a key until it expires or its holder releases it. A node that has lost its data breaks this
 //!   assumption. So [`restart_check`] ignores its votes until the lost keys would have expired.
-//! * **A3, unique values.** Each attempt has its own random [`LeaseId`](command::LeaseId).
+//! * **A3, unique values.** Each attempt has its own random [`LeaseId`](wire::LeaseId).
 //! * **A4, same rules.** All clients of a namespace use this protocol. Any two lists of nodes differ by at most one added
 //!   node, and no client's `ttl` exceeds another client's `max_ttl`.
 //!
@@ -37,27 +36,21 @@
 //! 3. On this node, the key of the first client still exists. By A3, it does not have the value of the second client.
 //! 4. So this node denies the second client the lock, for as long as the first one holds it.
 //!
-//! The same is true for an [extension](held_lock). It needs a majority of nodes on which the key has always existed, and
+//! The same is true for an [extension](claim::held). It needs a majority of nodes on which the key has always existed, and
 //! their answers must arrive before the lease ends.
 
-pub mod attempt;
 pub mod claim;
-pub mod command;
 pub mod event;
-pub mod fence;
-pub mod held_lock;
+pub mod fencing;
 pub mod leading;
-pub mod marker;
-pub mod marker_recovery;
 pub mod once;
 pub mod quorum;
-mod repair;
 pub mod report;
 pub mod restart_check;
-pub mod retry;
 pub mod round;
 pub mod session;
 pub mod settings;
 pub mod store;
 pub mod text;
 pub mod time;
+pub mod wire;

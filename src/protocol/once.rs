@@ -17,11 +17,11 @@
 
 use std::time::Duration;
 
-use super::command::{Answer, Command, Key, Value};
-use super::marker::VoteCheck;
+use super::fencing::marker::VoteCheck;
 use super::round::Round;
 use super::settings::LockConfig;
 use super::time::{Instant, Ttl};
+use super::wire::{Answer, Command, Key, Value};
 
 /// The key of a record, and what a client needs to write it.
 #[derive(Clone, Debug, Hash)]

@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Answer, Key, NodeAnswer, NodeIndex, Refusal, Unknown};
 use super::quorum::Quorum;
 use super::time::Instant;
+use super::wire::{Answer, Key, NodeAnswer, NodeIndex, Refusal, Unknown};
 
 /// What each node replied. `{}` prints one line, `{:#}` one line for each node.
 #[derive(Clone, PartialEq, Eq, Hash)]

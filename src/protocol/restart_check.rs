@@ -16,7 +16,7 @@
 //! There are two exceptions. If all nodes are [young](Voters), they can vote earlier. If the operator guarantees that a
 //! node keeps all data, the node can vote at once, unless it started with an empty disk.
 //!
-//! A node that cannot vote for new locks can still [renew](super::held_lock) a lock that it has voted for. So a holder keeps
+//! A node that cannot vote for new locks can still [renew](super::claim::held) a lock that it has voted for. So a holder keeps
 //! its lock if a healthy server gets its first replica, which changes the `master_replid`.
 //!
 //! Not detected on an open connection: `FLUSHALL`, `SWAPDB`, a node that becomes a replica and then a master again, and a
@@ -25,9 +25,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::NodeIndex;
 use super::quorum::Quorum;
 use super::time::{Drift, Instant, Ttl};
+use super::wire::NodeIndex;
 
 /// When a restarted node can vote again.
 ///

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::command::{Answer, NodeAnswer, NodeIndex, Unknown};
 use super::quorum::{Quorum, Tally, Vote};
 use super::report::{NodeReply, NodeReport, Report};
 use super::settings::LockConfig;
 use super::time::Instant;
+use super::wire::{Answer, NodeAnswer, NodeIndex, Unknown};
 
 /// Distinguishes the answers of one round from late answers to an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

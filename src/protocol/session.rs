@@ -5,9 +5,9 @@
 
 use std::collections::VecDeque;
 
-use super::command::{Answer, Command, Key, NodeAnswer, NotifyNext, Unknown, Value};
-use super::marker::VoteCheck;
+use super::fencing::marker::VoteCheck;
 use super::time::{Instant, Ttl};
+use super::wire::{Answer, Command, Key, NodeAnswer, NotifyNext, Unknown, Value};
 
 /// What a client remembers about one node. It is kept when the client reconnects.
 #[derive(Clone, Default, Hash)]
@@ -41,7 +41,7 @@ impl Session {
     ///
     /// The answer to a command that was sent before `votes_from` is not a vote: the node may have lost locks. This is also
     /// true if the answer arrives later. Meanwhile, the node may have restarted again, with an old copy of a lost key, whose
-    /// holder may have [renewed it](super::held_lock). For fenced locks, the node has decided itself whether it can vote.
+    /// holder may have [renewed it](super::claim::held). For fenced locks, the node has decided itself whether it can vote.
     pub fn process_answer(
         &mut self,
         sent: SentCommand,
@@ -115,7 +115,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::protocol::command::Refusal;
+    use crate::protocol::wire::Refusal;
 
     /// A release of the key `number`. `retry_for` and `linger` are in milliseconds.
     fn release(number: usize, retry_for: u64, linger: u64) -> Command {

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::LONGEST_SIGNATURE;
 use super::quorum::Quorum;
 use super::text::SettingsError;
 use super::time::{Drift, Ttl, fraction};
+use super::wire::LONGEST_SIGNATURE;
 
 /// Maximum `ttl`: one year. A longer one is a mistake, and servers refuse very large values.
 pub const LONGEST_TTL: Duration = Duration::from_secs(365 * 24 * 60 * 60);

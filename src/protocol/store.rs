@@ -19,13 +19,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::command::{
+use super::fencing::marker::{Marker, MarkerCheck, Nonce, Process, SharedConfig, VoteCheck};
+use super::fencing::token::{FencingToken, highest_by_clock, highest_proposal, highest_raise};
+use super::time::{Instant, Ttl};
+use super::wire::{
     Answer, Command, Intent, Key, KeyState, MarkerReport, NodeAnswer, NotifyNext, Proclamation, Refusal,
     Unknown, Value, Waiter,
 };
-use super::fence::{FencingToken, highest_by_clock, highest_proposal, highest_raise};
-use super::marker::{Marker, MarkerCheck, Nonce, Process, SharedConfig, VoteCheck};
-use super::time::{Instant, Ttl};
 
 /// The data of one node: lock keys, wait lists, proclamations, the largest fencing tokens, and the markers of the
 /// namespaces. The caller passes the time.

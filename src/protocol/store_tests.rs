@@ -1,7 +1,7 @@
 //! Tests of `store.rs`.
 
 use super::*;
-use crate::protocol::fence::FURTHEST_AHEAD;
+use crate::protocol::fencing::token::FURTHEST_AHEAD;
 use crate::protocol::quorum::Quorum;
 
 fn at(millis: u64) -> Instant {

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::{Held, SettingsError};
-use crate::protocol::command::{Answer, Key, LeaseId, Signature, Unknown, Value};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::report::{NodeReport, Report};
 use crate::protocol::settings::DEFAULT_NAMESPACE;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Answer, Key, LeaseId, Signature, Unknown, Value};
 
 /// Describes a lock that another client holds, for a fake that returns [`AcquireError::Held`](crate::AcquireError::Held).
 ///

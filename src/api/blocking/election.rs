@@ -12,7 +12,7 @@ use crate::api::lock::guard::Owner;
 use crate::api::lock::inspect::Inspection;
 use crate::api::lock::run::{Finished, HoldEnd};
 use crate::error::{AcquireError, InspectError, ProclaimError, ReleaseError, RunError, SettingsError};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 
 /// An election with at most one leader at a time. See [`Election`](crate::Election).
 ///

@@ -12,7 +12,7 @@ use crate::api::lock::guard::{self, Owner};
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::run::HoldEnd;
 use crate::error::{ExtendError, ReleaseError, ValidityError};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
 
 /// A value that owns a guard, and is lent to the work of `run`.

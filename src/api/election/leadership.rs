@@ -12,9 +12,9 @@ use crate::api::lock::guard::Guard;
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::run::HoldEnd;
 use crate::error::{ProclaimError, ReleaseError, SettingsError};
-use crate::protocol::command::Answer;
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::leading::LONGEST_PROCLAMATION;
+use crate::protocol::wire::Answer;
 use crate::sync::lock;
 
 /// This process leads until the value is dropped or the leadership is [lost](LeaderHandle::lost). Dropping it resigns.

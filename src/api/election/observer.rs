@@ -7,13 +7,13 @@ use std::time::Duration;
 use crate::client::context::ClientContext;
 use crate::clock::sleep_until;
 use crate::error::InspectError;
-use crate::protocol::command::{Command, Key, Proclamation, Value};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::leading::Reading;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, Key, Proclamation, Value};
 
 /// Without a leader, the observer first asks after this pause. Each further pause is twice as long, up to the poll interval.
 const SOONEST: Duration = Duration::from_millis(10);

@@ -8,9 +8,9 @@ use crate::api::lock::handle::LockHandle;
 use crate::client::active_claim::ActiveClaim;
 use crate::clock::sleep_until;
 use crate::node::ReplySender;
-use crate::protocol::command::{Command, Proclamation, Value};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::round::Round;
+use crate::protocol::wire::{Command, Proclamation, Value};
 
 pub(super) struct Publisher {
     pub(super) active: Arc<ActiveClaim>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::api::lock::handle::LockHandle;
 use crate::clock::Clock;
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
 use crate::sync::lock;

@@ -11,7 +11,7 @@ use crate::api::lock::mutex::Mutex;
 use crate::client::active_claim::Purpose;
 use crate::client::request::LockRequest;
 use crate::error::{AcquireError, InspectError, ReleaseError};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 
 /// A [`Mutex`] that returns a [`FencingToken`] with each lock. Your store remembers the largest token and rejects smaller ones. This protects
 /// your data even if a holder was paused for longer than its ttl.

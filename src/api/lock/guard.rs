@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::api::lock::handle::LockHandle;
 use crate::client::acquire::Hold;
 use crate::error::{ExtendError, ReleaseError, ValidityError};
-use crate::protocol::command::Value;
 use crate::protocol::report::Report;
+use crate::protocol::wire::Value;
 
 /// A held lock. It is renewed automatically until the guard is dropped, which releases the lock.
 ///
@@ -255,7 +255,7 @@ mod tests {
     use crate::clock::SuspendableClock;
     use crate::node::NodeEvents;
     use crate::node::memory::MemoryContext;
-    use crate::protocol::marker_recovery::FencingAfterDataLoss;
+    use crate::protocol::fencing::recovery::FencingAfterDataLoss;
     use crate::protocol::settings::{DEFAULT_NAMESPACE, LockOptions};
     use crate::testing::MemoryNodes;
 

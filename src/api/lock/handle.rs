@@ -10,7 +10,7 @@ use futures::future::{select_all, try_join_all};
 use crate::client::active_claim::ActiveClaim;
 use crate::error::{ExtendError, ValidityError};
 use crate::protocol::event::ExtensionFailure;
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
 
 /// Shows the state of a lock to other tasks, and can extend it. Cheap to clone. Dropping a handle has no effect on the lock.

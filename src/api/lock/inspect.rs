@@ -8,12 +8,12 @@ use futures::future::join_all;
 use crate::client::Client;
 use crate::client::active_claim::CheckedLock;
 use crate::error::{InspectError, with_report};
-use crate::protocol::command::{Answer, Command, Key, Value};
+use crate::protocol::claim::holder::HolderStatus;
 use crate::protocol::report::Report;
-use crate::protocol::retry::HolderStatus;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::text::printable;
+use crate::protocol::wire::{Answer, Command, Key, Value};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Question {

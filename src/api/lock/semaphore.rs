@@ -24,10 +24,11 @@ use crate::client::active_claim::CheckedLock;
 use crate::client::request::LockRequest;
 use crate::clock::sleep_until;
 use crate::error::{AcquireError, Held, InspectError, SettingsError};
-use crate::protocol::command::{Command, Key};
-use crate::protocol::retry::{AcquireDeadline, HolderStatus};
+use crate::protocol::claim::holder::HolderStatus;
+use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::round::Round;
 use crate::protocol::settings::{check_permits, check_resource};
+use crate::protocol::wire::{Command, Key};
 
 /// If the nodes show a free permit, but another client is faster, the call tries the next one. After this many tries, it treats all permits as held.
 const MOST_TRIES: usize = 8;

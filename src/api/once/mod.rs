@@ -30,13 +30,13 @@ use crate::client::active_claim::CheckedLock;
 use crate::client::request::LockRequest;
 use crate::clock::sleep_until;
 use crate::error::{AcquireError, InspectError, RunError, SettingsError};
-use crate::protocol::command::{Answer, Command, Key};
+use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::once::{JobEnd, JobRun, JobState, RecordKey};
-use crate::protocol::retry::AcquireDeadline;
 use crate::protocol::round::Round;
 use crate::protocol::settings::check_acquire_timeout;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Answer, Command, Key};
 
 /// A job that runs once for each slot, no matter how many machines start it. Created by [`Redlock::once`](crate::Redlock::once).
 ///

@@ -28,13 +28,13 @@ use crate::client::registry::{Registered, Registry};
 use crate::monitoring::HoldTimer;
 use crate::node::{Listener, ReplySender, Watcher};
 use crate::protocol::claim::{Claim, WakeTime};
-use crate::protocol::command::{Command, Key, NodeAnswer, NodeIndex, Signature, Value};
 use crate::protocol::event::{Action, Event, Loss, Notice, Phase, ReleaseOutcome};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
 use crate::protocol::round::RoundId;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, Key, NodeAnswer, NodeIndex, Signature, Value};
 use crate::sync::lock;
 
 /// All claims of one client that wait for a lock or hold one.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::node::{Node, Watcher};
 use crate::protocol::claim::{Claim, WakeTime};
-use crate::protocol::command::Key;
 use crate::protocol::event::Phase;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::Key;
 
 /// For a lock that is released earlier, the extra commands are not worth it.
 const WATCH_AFTER: Duration = Duration::from_millis(50);

@@ -6,16 +6,16 @@ use std::time::Duration;
 use redis::{ServerError, Value as Wire};
 
 use super::transport::connection::Writer;
-use crate::protocol::command::{
-    Answer, Command, Intent, Key, KeyState, MarkerReport, NodeAnswer, NotifyNext, Proclamation, Refusal,
-    Unknown, Value,
-};
-use crate::protocol::fence::{FURTHEST_AHEAD, FURTHEST_RAISED, FencingToken};
-use crate::protocol::marker::{Nonce, SharedConfig, VoteCheck};
+use crate::protocol::fencing::marker::{Nonce, SharedConfig, VoteCheck};
+use crate::protocol::fencing::token::{FURTHEST_AHEAD, FURTHEST_RAISED, FencingToken};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::store::{COUNTER_TTL, WAIT_LIST_TTL};
 use crate::protocol::text::printable;
 use crate::protocol::time::{Instant, Ttl};
+use crate::protocol::wire::{
+    Answer, Command, Intent, Key, KeyState, MarkerReport, NodeAnswer, NotifyNext, Proclamation, Refusal,
+    Unknown, Value,
+};
 
 /// A Lua script. After it is loaded, the server knows it by its hash.
 pub(super) struct Script {

@@ -5,8 +5,8 @@ use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_o
 use proptest::sample::select;
 
 use super::*;
-use crate::protocol::command::{Key, LeaseId, Signature};
 use crate::protocol::quorum::Quorum;
+use crate::protocol::wire::{Key, LeaseId, Signature};
 use crate::random;
 
 fn commands() -> [Command; 8] {

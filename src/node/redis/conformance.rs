@@ -17,17 +17,17 @@ use crate::config::node::NodeConfig;
 use crate::harness::clock::{Clock, TRUE_RATE, time_of};
 use crate::harness::{PROMPT, Server, promptly, until};
 use crate::node::{Listener, Node, NodeEvents, ReplySender};
-use crate::protocol::command::{
-    Answer, Command, Intent, Key, KeyState, LeaseId, MarkerReport, NodeAnswer, NodeIndex, NotifyNext,
-    Proclamation, Refusal, Signature, Unknown, Value, Waiter,
-};
-use crate::protocol::fence::{FURTHEST_AHEAD, FencingToken};
-use crate::protocol::marker::{Nonce, Process, SharedConfig, VoteCheck};
+use crate::protocol::fencing::marker::{Nonce, Process, SharedConfig, VoteCheck};
+use crate::protocol::fencing::token::{FURTHEST_AHEAD, FencingToken};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::restart_check::{RestartCheck, RestartProtection, Voters};
 use crate::protocol::round::RoundId;
 use crate::protocol::store::{LONGEST_LIST, Messenger, Precision, Store, WAIT_LIST_TTL};
 use crate::protocol::time::{Drift, Instant, Ttl};
+use crate::protocol::wire::{
+    Answer, Command, Intent, Key, KeyState, LeaseId, MarkerReport, NodeAnswer, NodeIndex, NotifyNext,
+    Proclamation, Refusal, Signature, Unknown, Value, Waiter,
+};
 use crate::random;
 use futures::future::join_all;
 use proptest::collection::vec;
@@ -52,7 +52,7 @@ fn server_with_a_set_clock_answers_like_the_store() {
     played.assert_all_was_seen();
 }
 
-/// `protocol/lease.rs` relies on this.
+/// `protocol/time.rs` relies on this.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn server_deletes_keys_at_most_a_millisecond_early() {

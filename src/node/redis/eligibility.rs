@@ -38,9 +38,9 @@ use super::transport::connection::field;
 use crate::clock::{Clock, sleep_until};
 use crate::monitoring;
 use crate::node::{ServerInfo, StoredSettings};
-use crate::protocol::command::{Key, NodeIndex, Unknown};
 use crate::protocol::restart_check::{Eligibility, Identity, InfoReply, Reason, Voters};
 use crate::protocol::time::{Instant, Ttl};
+use crate::protocol::wire::{Key, NodeIndex, Unknown};
 
 /// Reads the identity and age of a server. Returns `None` if the server does not report its `run_id`.
 pub(super) fn info_reply(info: &InfoDict) -> Option<InfoReply> {

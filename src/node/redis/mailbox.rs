@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::task::{Poll, Waker};
 
 use super::pipeline::{CommandPipeline, CommandRequest, NodeRequest};
-use crate::protocol::command::{Answer, Command, Refusal, Unknown};
+use crate::protocol::wire::{Answer, Command, Refusal, Unknown};
 use crate::sync::lock;
 
 /// The requests to the task of a node. Any thread can submit them, even after the runtime of the task has ended.
@@ -125,8 +125,8 @@ mod tests {
 
     use super::*;
     use crate::node::{Listener, ReplySender};
-    use crate::protocol::command::{Key, NodeAnswer, NodeIndex};
     use crate::protocol::round::RoundId;
+    use crate::protocol::wire::{Key, NodeAnswer, NodeIndex};
 
     fn request(reply: ReplySender) -> NodeRequest {
         NodeRequest::Command(CommandRequest::new(Command::Inspect { key: Key::of_lock("", b"k") }, reply))

@@ -9,8 +9,8 @@ use redis::{Pipeline, PushInfo, PushKind, Value as Wire};
 
 use super::codec::is_unknown_command;
 use crate::node::{Listener, NodeEvents, Watcher};
-use crate::protocol::command::{Answer, HashTag, Key, NodeAnswer, NodeIndex, Refusal, Value, Waiter};
 use crate::protocol::round::RoundId;
+use crate::protocol::wire::{Answer, HashTag, Key, NodeAnswer, NodeIndex, Refusal, Value, Waiter};
 use crate::sync::lock;
 
 /// Notifications from one server. Kept over reconnects.
@@ -85,7 +85,7 @@ impl Notifications {
         (notifies, may_use_wait_lists)
     }
 
-    /// Returns the name of the [marker](crate::protocol::marker) of the client's namespace.
+    /// Returns the name of the [marker](crate::protocol::fencing::marker) of the client's namespace.
     pub(super) fn marker(&self) -> Vec<u8> {
         Key::of_lock(&self.namespace, b"-").marker().concat()
     }

@@ -34,9 +34,9 @@ use self::task::NodeTask;
 use self::topology::{cluster, discovery};
 use crate::clock::{Clock, sleep_until};
 use crate::node::{ConnectedFuture, Facts, FactsFuture, Node, NodeEvents, ReplySender, Watcher};
-use crate::protocol::command::{Command, HashTag, Key, NodeIndex, Unknown, Value, Waiter};
 use crate::protocol::session::Session;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, HashTag, Key, NodeIndex, Unknown, Value, Waiter};
 
 mod address;
 mod codec;

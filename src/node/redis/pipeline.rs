@@ -21,10 +21,10 @@ use super::transport::connection::{BadReply, MALFORMED, Writer};
 use super::transport::handshake::Link;
 use crate::clock::Clock;
 use crate::node::ReplySender;
-use crate::protocol::command::{Answer, Command, Key, NodeAnswer, Refusal, Unknown};
 use crate::protocol::round::RoundId;
 use crate::protocol::session::{SentCommand, Session};
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Answer, Command, Key, NodeAnswer, Refusal, Unknown};
 
 /// The maximum number of commands in one call. The server does nothing else while it runs the call.
 const LARGEST_BATCH: usize = 64;

@@ -18,7 +18,7 @@
 //!
 //! A server has only one vote. If a slot migration puts two votes of a Redis Cluster on one master, the one that connects first counts.
 //! The other one stays connected, because the moved vote needs the fencing tokens of both others to [vote
-//! again](crate::protocol::marker_recovery). It executes all commands, but its answers about locks are hidden. To the protocol, this is
+//! again](crate::protocol::fencing::recovery). It executes all commands, but its answers about locks are hidden. To the protocol, this is
 //! the same as a lost reply.
 //!
 //! Clients need not choose the same vote. Each vote has its own keys and its own marker, so any two majorities still have one in common.
@@ -46,10 +46,10 @@ use super::transport::connection::BadReply;
 use super::transport::handshake::Link;
 use crate::clock::Clock;
 use crate::monitoring;
-use crate::protocol::command::{SHARED_MASTER_REMEDY, Unknown};
 use crate::protocol::session::{SentCommand, Session};
 use crate::protocol::settings::Backoff;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{SHARED_MASTER_REMEDY, Unknown};
 
 /// The pauses between attempts to connect. A holder must find out within two seconds that a restarted node lost its keys:
 /// see `protocol/restart_check.rs`.

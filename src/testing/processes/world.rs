@@ -11,10 +11,10 @@ use std::{fmt, panic};
 use super::timeline::Timeline;
 use crate::clock::{Clock, RuntimeClock};
 use crate::node::memory::{ClientNumber, Host, Partition};
-use crate::protocol::command::{Command, Key, NodeIndex};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, Key, NodeIndex};
 use crate::sync::lock;
 
 /// Simulated time, or a duration, in the resolution of tokio's timers.

@@ -7,11 +7,11 @@ use std::hash::{Hash, Hasher};
 
 use super::world::{ClientIndex, Note, World};
 use crate::protocol::claim::Claim;
-use crate::protocol::command::{Command, NodeIndex, Value};
 use crate::protocol::event::{Loss, Notice};
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::once::{JobEnd, JobState};
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, NodeIndex, Value};
 
 /// What went wrong in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::protocol::command::NodeIndex;
+use crate::protocol::wire::NodeIndex;
 
 /// A fault, or the end of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -12,10 +12,10 @@ use super::fault::{Fault, FaultClass};
 use super::mutant::Mutant;
 use super::scope::Scope;
 use super::world::{ClientIndex, Note, Span, Step, World};
-use crate::protocol::command::Command;
 use crate::protocol::event::Notice;
 use crate::protocol::once::{JobEnd, JobState};
 use crate::protocol::quorum::Quorum;
+use crate::protocol::wire::Command;
 
 /// A history that was run.
 #[derive(Clone, Debug)]

@@ -10,17 +10,17 @@ use super::fault::FaultClass;
 use super::scope::{Scope, Sort, StepWeights};
 use super::world::Span;
 use crate::protocol::claim::Claim;
-use crate::protocol::command::{
-    Answer, Command, Key, LeaseId, NodeAnswer, NodeIndex, NotifyNext, Unknown, Value,
-};
 use crate::protocol::event::{Action, Event, Notice, Phase, RandomNumbers};
-use crate::protocol::fence::FencingToken;
-use crate::protocol::marker::VoteCheck;
+use crate::protocol::fencing::marker::VoteCheck;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::restart_check::{InfoReply, SETTLED, Voters};
 use crate::protocol::round::{Round, RoundId};
 use crate::protocol::settings::LockConfig;
 use crate::protocol::store::{Messenger, Store};
 use crate::protocol::time::{Instant, Ttl};
+use crate::protocol::wire::{
+    Answer, Command, Key, LeaseId, NodeAnswer, NodeIndex, NotifyNext, Unknown, Value,
+};
 
 /// A planted mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

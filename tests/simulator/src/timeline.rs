@@ -8,9 +8,9 @@ mod layout;
 use super::fault::Fault;
 use super::history::History;
 use super::world::{ClientIndex, Note, Span, Step, World};
-use crate::protocol::command::{NodeIndex, Value};
 use crate::protocol::event::{FailureReason, Loss, Notice, Phase};
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{NodeIndex, Value};
 
 /// The timeline of a history, which can be drawn.
 #[derive(Clone, Debug)]

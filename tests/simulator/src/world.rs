@@ -26,9 +26,9 @@ use super::mutant::Mutant;
 use super::part::Part;
 use super::scope::{START, Scope};
 use crate::protocol::claim::Claim;
-use crate::protocol::command::{Key, NodeIndex, Value};
 use crate::protocol::event::{Event, Phase};
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Key, NodeIndex, Value};
 
 /// The whole world at one moment.
 #[derive(Clone)]

@@ -11,19 +11,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use simulator::protocol::attempt::LockKind;
 use simulator::protocol::claim::Claim;
-use simulator::protocol::command::{
-    Answer, Command, Key, KeyState, LeaseId, NodeAnswer, NodeIndex, NotifyNext, Refusal, Signature, Unknown,
-    Value,
-};
+use simulator::protocol::claim::attempt::LockKind;
+use simulator::protocol::claim::retry::AcquireDeadline;
 use simulator::protocol::event::{Action, Event, FailureReason, Notice, RandomNumbers, Ticket};
-use simulator::protocol::fence::{FencingToken, Proposer};
-use simulator::protocol::marker::{SharedConfig, VoteCheck};
-use simulator::protocol::retry::AcquireDeadline;
+use simulator::protocol::fencing::marker::{SharedConfig, VoteCheck};
+use simulator::protocol::fencing::token::{FencingToken, Proposer};
 use simulator::protocol::round::RoundId;
 use simulator::protocol::settings::{LockOptions, Renewal, WaitBy};
 use simulator::protocol::time::{Instant, Ttl};
+use simulator::protocol::wire::{
+    Answer, Command, Key, KeyState, LeaseId, NodeAnswer, NodeIndex, NotifyNext, Refusal, Signature, Unknown,
+    Value,
+};
 
 #[test]
 fn stories_match_their_recorded_output() {

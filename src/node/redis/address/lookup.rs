@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 use super::sentinels::ListedSentinels;
-use crate::protocol::command::HashTag;
 use crate::protocol::restart_check::Identity;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::HashTag;
 
 /// Which master a node uses.
 #[derive(Clone)]

@@ -18,8 +18,8 @@ use crate::config::node::{NodeConfig, PasswordFiles, check_connect_timeout};
 use crate::config::redact::without_password;
 #[cfg(feature = "tls")]
 use crate::node::redis::transport::tls::Tls;
-use crate::protocol::command::HashTag;
 use crate::protocol::text::SettingsError;
+use crate::protocol::wire::HashTag;
 
 impl Target {
     /// Parses all nodes of a client. Fails if there is none, if one is invalid, or if two have the same address.

@@ -5,7 +5,7 @@ use redis::Value as Wire;
 use crate::node::redis::address::lookup::Address;
 use crate::node::redis::address::target::Target;
 use crate::node::redis::transport::connection::field;
-use crate::protocol::command::Refusal;
+use crate::protocol::wire::Refusal;
 
 /// The servers of all slots, as one member of the cluster reports them in `CLUSTER SLOTS`.
 #[derive(Debug, PartialEq)]

@@ -27,7 +27,7 @@ use crate::node::redis::address::target::Target;
 use crate::node::redis::codec::refusal;
 use crate::node::redis::timeouts::Timeouts;
 use crate::node::redis::transport::handshake::{HandshakeError, Link, ask, connect_to};
-use crate::protocol::command::{HashTag, Refusal};
+use crate::protocol::wire::{HashTag, Refusal};
 use crate::sync::lock;
 
 /// The hash tag of a cluster address that names none.

@@ -15,8 +15,8 @@ use crate::node::redis::codec::{MASTER_SINCE, SCRIPTS, ScriptCall, WaitListAcces
 use crate::node::redis::eligibility;
 use crate::node::redis::messages::Notifications;
 use crate::node::redis::timeouts::Timeouts;
-use crate::protocol::command::{Key, Refusal};
 use crate::protocol::restart_check::{Identity, InfoReply, Promotion};
+use crate::protocol::wire::{Key, Refusal};
 use crate::system::resolve;
 
 /// An open connection, and what its server allows.

@@ -4,7 +4,7 @@
 //! The search treats two worlds as equal if they differ only in the names of clients or in the order of nodes. So `hash_by_node` writes
 //! what concerns one node into the hasher of that node, and the rest into `all`.
 
-use crate::protocol::command::{Command, Value};
+use crate::protocol::wire::{Command, Value};
 
 /// The library defines this macro as empty.
 macro_rules! open_to_simulator {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::canvas::{Area, Canvas, width_of};
 use super::layout::{FONT_SIZE, Layout, length_in_words};
 use super::{Column, Hold, HoldEnd, Moment, NodeScene, Row, Run, Stage, Timeline, Tone, Waits};
-use crate::protocol::command::Value;
+use crate::protocol::wire::Value;
 
 /// The margins. The left one contains the names of the rows.
 const LEFT: i32 = 40;

@@ -9,11 +9,11 @@ use super::{ClientIndex, Note, WireId, World};
 use crate::clock::SimulatedClock;
 use crate::mutant::MutantState;
 use crate::protocol::claim::Claim;
-use crate::protocol::command::{Command, LeaseId, NodeIndex, Signature, Waiter};
 use crate::protocol::event::{Action, Event, Notice, Phase, RandomNumbers, Ticket};
 use crate::protocol::restart_check::{RestartCheck, Voters};
 use crate::protocol::session::Session;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, LeaseId, NodeIndex, Signature, Waiter};
 use crate::scope::{START, Scope};
 
 #[derive(Clone, Hash)]

@@ -27,7 +27,7 @@ use super::{ClientIndex, World};
 use crate::check::Checker;
 use crate::mutant::Mutant;
 use crate::part::{NamelessHash, fingerprint};
-use crate::protocol::command::{Command, NodeIndex, Value};
+use crate::protocol::wire::{Command, NodeIndex, Value};
 use crate::scope::{START, Scope, StepWeights};
 
 /// The largest number of nodes in a scope with [`folds`](Scope::folds).

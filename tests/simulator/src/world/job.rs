@@ -9,11 +9,11 @@ use super::server::Server;
 use super::{ClientIndex, Note, World};
 use crate::mutant::Mutant;
 use crate::part::Part;
-use crate::protocol::command::{Answer, Key, NodeAnswer};
 use crate::protocol::event::Event;
 use crate::protocol::once::{JobRun, JobState, RecordKey};
 use crate::protocol::round::{Round, RoundId};
 use crate::protocol::time::{Instant, Ttl};
+use crate::protocol::wire::{Answer, Key, NodeAnswer};
 use crate::scope::Sort;
 
 /// Used instead of the number of a claim, for commands that read or write the record.

@@ -10,14 +10,14 @@ use super::strict::MARKER_ROUND;
 use super::{ClientIndex, WireId, World};
 use crate::mutant::Mutant;
 use crate::part::Part;
-use crate::protocol::command::{Answer, Command, Key, NodeAnswer, NodeIndex, Refusal, Unknown, Waiter};
 use crate::protocol::event::Event;
-use crate::protocol::marker::{Process, VoteCheck};
+use crate::protocol::fencing::marker::{Process, VoteCheck};
 use crate::protocol::restart_check::InfoReply;
 use crate::protocol::round::RoundId;
 use crate::protocol::session::SentCommand;
 use crate::protocol::store::Messenger;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Answer, Command, Key, NodeAnswer, NodeIndex, Refusal, Unknown, Waiter};
 use crate::scope::Sort;
 
 /// A connection between a client and a node.

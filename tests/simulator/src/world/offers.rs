@@ -8,10 +8,10 @@ use super::{ClientIndex, Span, Step, WireId, World};
 use crate::choose::Offer;
 use crate::fault::{Fault, FaultClass};
 use crate::protocol::claim::Claim;
-use crate::protocol::command::NodeIndex;
 use crate::protocol::event::Phase;
 use crate::protocol::once::JobState;
 use crate::protocol::time::Instant;
+use crate::protocol::wire::NodeIndex;
 use crate::scope::StepWeights;
 
 impl World {

@@ -6,12 +6,12 @@ use super::client::{Life, LinkState, Way};
 use super::{ClientIndex, World};
 use crate::clock::SimulatedClock;
 use crate::fault::Fault;
-use crate::protocol::command::{Command, NodeIndex, Value};
-use crate::protocol::fence::FencingToken;
-use crate::protocol::marker::Process;
+use crate::protocol::fencing::marker::Process;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::restart_check::{Identity, InfoReply, Promotion};
 use crate::protocol::store::{Precision, Store};
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, NodeIndex, Value};
 use crate::scope::{START, Scope, Sort};
 
 #[derive(Clone, Hash)]

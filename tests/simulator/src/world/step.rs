@@ -4,10 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use super::super::fault::Fault;
-use crate::protocol::command::{Command, NodeIndex};
 use crate::protocol::event::Notice;
-use crate::protocol::fence::FencingToken;
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::once::JobState;
+use crate::protocol::wire::{Command, NodeIndex};
 
 /// The number of a client.
 pub type ClientIndex = usize;

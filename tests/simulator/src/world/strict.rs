@@ -6,13 +6,13 @@ use std::time::Duration;
 use super::client::{Client, Life};
 use super::{ClientIndex, Note, World};
 use crate::mutant::Mutant;
-use crate::protocol::attempt::LockKind;
-use crate::protocol::command::{Answer, Command, NodeAnswer, NodeIndex};
+use crate::protocol::claim::attempt::LockKind;
 use crate::protocol::event::{Action, Event};
-use crate::protocol::fence::{FencingToken, Proposer};
-use crate::protocol::marker::SharedConfig;
-use crate::protocol::marker_recovery::{FencingAfterDataLoss, MarkerRecovery};
+use crate::protocol::fencing::marker::SharedConfig;
+use crate::protocol::fencing::recovery::{FencingAfterDataLoss, MarkerRecovery};
+use crate::protocol::fencing::token::{FencingToken, Proposer};
 use crate::protocol::time::Instant;
+use crate::protocol::wire::{Answer, Command, NodeAnswer, NodeIndex};
 use crate::scope::{Scope, Sort};
 
 /// Used instead of the number of a claim, for commands that let a node vote again.

@@ -4,16 +4,16 @@
 
 use std::time::Duration;
 
-use super::command::{Answer, NodeIndex, Unknown};
-use super::event::Context;
-use super::quorum::{Quorum, Vote};
-use super::round::{Round, RoundId, vote};
-use super::settings::LockConfig;
-use super::time::Instant;
+use crate::protocol::event::Context;
+use crate::protocol::quorum::{Quorum, Vote};
+use crate::protocol::round::{Round, RoundId, vote};
+use crate::protocol::settings::LockConfig;
+use crate::protocol::time::Instant;
+use crate::protocol::wire::{Answer, NodeIndex, Unknown};
 
 const MAX_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
-/// As long as the longest backoff between two attempts to connect, which [`SETTLED`](super::restart_check::SETTLED) allows for.
+/// As long as the longest backoff between two attempts to connect, which [`SETTLED`](crate::protocol::restart_check::SETTLED) allows for.
 const MAX_RESTORE_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Hash)]

@@ -1,7 +1,7 @@
 //! Fencing tokens: numbers that increase with each lock on a resource. The user's store rejects requests with a smaller
 //! token than the largest one it has seen.
 //!
-//! This file proposes tokens. [`store`](super::store) shows how a node accepts one, and [`attempt`](super::attempt) how a
+//! This file proposes tokens. [`store`](crate::protocol::store) shows how a node accepts one, and [`attempt`](crate::protocol::claim::attempt) how a
 //! majority does.
 //!
 //! # Why does a later lock have a larger token?
@@ -15,12 +15,12 @@
 //!
 //! A client does not know the largest token. But a later client has a later time, so its clock is a good guess, and most
 //! locks need only one round trip. The order never depends on clocks. If the proposal is too small, a second round trip
-//! [raises](super::command::Command::Raise) the token above those that the nodes have reported.
+//! [raises](crate::protocol::wire::Command::Raise) the token above those that the nodes have reported.
 
 use std::fmt;
 use std::time::Duration;
 
-use super::time::Instant;
+use crate::protocol::time::Instant;
 
 /// A number that increases with every acquisition of a [fenced mutex](crate::FencedMutex). It is also the term of a leader.
 ///

@@ -7,14 +7,14 @@
 
 use std::time::Duration;
 
-use super::command::{Answer, Command, NodeAnswer, NodeIndex, NotifyNext, Value};
-use super::event::Context;
-use super::fence::{FencingToken, Proposer};
-use super::marker::{SharedConfig, VoteCheck};
-use super::quorum::{Decision, Quorum, Tally, Vote};
-use super::round::{Round, RoundId};
-use super::settings::LockConfig;
-use super::time::{Instant, Ttl};
+use crate::protocol::event::Context;
+use crate::protocol::fencing::marker::{SharedConfig, VoteCheck};
+use crate::protocol::fencing::token::{FencingToken, Proposer};
+use crate::protocol::quorum::{Decision, Quorum, Tally, Vote};
+use crate::protocol::round::{Round, RoundId};
+use crate::protocol::settings::LockConfig;
+use crate::protocol::time::{Instant, Ttl};
+use crate::protocol::wire::{Answer, Command, NodeAnswer, NodeIndex, NotifyNext, Value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AskOrder {
@@ -464,7 +464,7 @@ open_to_simulator!("attempt.rs");
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::command::{Refusal, Unknown};
+    use crate::protocol::wire::{Refusal, Unknown};
 
     #[test]
     fn release_is_needed_wherever_a_key_may_exist() {

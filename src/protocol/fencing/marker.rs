@@ -1,7 +1,7 @@
 //! The *marker*: a record that each node keeps for each namespace. It decides whether the node can vote for the fenced
 //! locks of this namespace.
 //!
-//! For plain locks, the client decides this once per connection ([`restart_check`](super::restart_check)). It does not
+//! For plain locks, the client decides this once per connection ([`restart_check`](crate::protocol::restart_check)). It does not
 //! notice a loss of data on an open connection. For fenced locks, the node itself checks its marker each time it votes. The
 //! marker contains the `run_id` of the server process, and the settings that all clients must share. So the node does not
 //! vote in these cases:
@@ -11,23 +11,23 @@
 //! * The node was replaced, and is the master again, with its former data. Its marker has the number of an earlier failover.
 //! * The client has other settings.
 //!
-//! [`marker_recovery`](super::marker_recovery) explains how a node gets its marker.
+//! [`recovery`](crate::protocol::fencing::recovery) explains how a node gets its marker.
 //!
 //! Not detected: old data that replaces newer data while the process runs. For example, the node becomes a replica of an
 //! old copy of itself and then a master again, or a virtual machine is reset to a snapshot.
 
 use std::sync::Arc;
 
-use super::fence::FencingToken;
-use super::quorum::Quorum;
-use super::time::Ttl;
+use super::token::FencingToken;
+use crate::protocol::quorum::Quorum;
+use crate::protocol::time::Ttl;
 
 /// A server process that a client uses. The client finds this out once per connection, because no connection outlives the
 /// process.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Process {
     pub run_id: Arc<str>,
-    /// The [number of the last failover](super::restart_check::Promotion::epoch) that the client knows, or 0.
+    /// The [number of the last failover](crate::protocol::restart_check::Promotion::epoch) that the client knows, or 0.
     pub epoch: u64,
 }
 
@@ -82,7 +82,7 @@ fn fingerprint<'a>(words: impl Iterator<Item = &'a [u8]>) -> u64 {
 /// What decides whether a node can vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum VoteCheck {
-    /// For plain locks: the client, once per connection. See [`restart_check`](super::restart_check).
+    /// For plain locks: the client, once per connection. See [`restart_check`](crate::protocol::restart_check).
     ByClient,
     /// For fenced locks: the node's marker. The node checks it each time it votes.
     ByMarker(SharedConfig),
@@ -93,12 +93,12 @@ pub enum VoteCheck {
 pub struct Marker {
     membership: Membership,
     /// The largest token that was accepted for any resource. It is kept longer than the largest token of each resource.
-    pub(super) high_water: FencingToken,
+    pub(in crate::protocol) high_water: FencingToken,
     /// New tokens of all resources must be larger than this. It is the `high_water` at the time when the node was allowed
     /// to vote, because restored data can contain an outdated token for a resource.
-    pub(super) floor: FencingToken,
+    pub(in crate::protocol) floor: FencingToken,
     /// A client has let a node of this namespace vote, or was about to do so.
-    pub(super) is_in_use: bool,
+    pub(in crate::protocol) is_in_use: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -1,9 +1,9 @@
 //! A claim is one request for one lock, from the first attempt to the last release. It is a state machine: events go in,
 //! actions come out. It does no I/O and reads no clock, and the caller provides the random numbers.
 //!
-//! This file has the states and the transitions. [`event`](super::event) lists what goes in and what comes out. The details
-//! are in [`attempt`](super::attempt) (win a majority), [`retry`](super::retry) (find the holder, then wait, try again or give up), and
-//! [`held_lock`](super::held_lock) (renew the lock).
+//! This file has the states and the transitions. [`event`](crate::protocol::event) lists what goes in and what comes out. The details
+//! are in [`attempt`] (win a majority), [`holder`] (find the holder), [`retry`] (wait, try again or give up), and
+//! [`held`] (renew the lock).
 //!
 //! | state | next state | when |
 //! |---|---|---|
@@ -25,20 +25,27 @@
 
 use std::sync::Arc;
 
-use super::attempt::{AskOrder, Attempt, LockKind};
-use super::command::{Answer, Command, Key, NodeAnswer, NodeIndex, NotifyNext, Signature, Value};
-use super::event::{
+use self::attempt::{AskOrder, Attempt, LockKind};
+use self::held::HeldLock;
+use self::holder::HolderStatus;
+use self::retry::{AcquireDeadline, InspectReason, NextStep, Retry};
+use crate::protocol::event::{
     Action, Context, Event, ExtensionFailure, FailureReason, Loss, Notice, Phase, RandomNumbers,
     ReleaseOutcome, Ticket,
 };
-use super::fence::FencingToken;
-use super::held_lock::HeldLock;
-use super::quorum::Decision;
-use super::report::Report;
-use super::retry::{AcquireDeadline, HolderStatus, InspectReason, NextStep, Retry};
-use super::round::{Round, RoundId};
-use super::settings::LockConfig;
-use super::time::{Instant, Lease, Ttl};
+use crate::protocol::fencing::token::FencingToken;
+use crate::protocol::quorum::Decision;
+use crate::protocol::report::Report;
+use crate::protocol::round::{Round, RoundId};
+use crate::protocol::settings::LockConfig;
+use crate::protocol::time::{Instant, Lease, Ttl};
+use crate::protocol::wire::{Answer, Command, Key, NodeAnswer, NodeIndex, NotifyNext, Signature, Value};
+
+pub mod attempt;
+pub mod held;
+pub mod holder;
+mod repair;
+pub mod retry;
 
 /// When a held lock needs its next [`Event::Tick`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -678,9 +685,9 @@ mod tests {
     use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq};
 
     use super::*;
-    use crate::protocol::command::{KeyState, LeaseId, Refusal, Unknown};
     use crate::protocol::event::AcquireFailure;
     use crate::protocol::settings::LockOptions;
+    use crate::protocol::wire::{KeyState, LeaseId, Refusal, Unknown};
     use crate::random;
 
     const END: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! Decides when nodes can vote for fenced locks and elections of one namespace. Each client does this on its own, possibly
 //! at the same time as others.
 //!
-//! Each node keeps a [marker](super::marker) for the namespace, and checks it each time it votes. So a node that has lost
+//! Each node keeps a [marker](crate::protocol::fencing::marker) for the namespace, and checks it each time it votes. So a node that has lost
 //! its data cannot vote any more, until a client allows it again:
 //!
 //! ```text
@@ -42,14 +42,14 @@
 
 use std::time::Duration;
 
-use super::command::{Answer, Command, Intent, Key, MarkerReport, NodeIndex};
-use super::event::Action;
-use super::fence::FencingToken;
 use super::marker::{Nonce, SharedConfig};
-use super::quorum::Quorum;
-use super::round::{Round, RoundId};
-use super::settings::LockConfig;
-use super::time::Instant;
+use super::token::FencingToken;
+use crate::protocol::event::Action;
+use crate::protocol::quorum::Quorum;
+use crate::protocol::round::{Round, RoundId};
+use crate::protocol::settings::LockConfig;
+use crate::protocol::time::Instant;
+use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, NodeIndex};
 
 /// How [fencing tokens](crate::FencingToken) continue if too few nodes still know the largest one, for example because a
 /// majority lost its data.
@@ -579,8 +579,8 @@ fn floor(values: impl Iterator<Item = FencingToken>, quorum: Quorum) -> FencingT
     values.get(quorum.tolerated_failures()).copied().unwrap_or_default()
 }
 
-open_to_simulator!("marker_recovery.rs");
+open_to_simulator!("recovery.rs");
 
 #[cfg(test)]
-#[path = "marker_recovery_tests.rs"]
+#[path = "recovery_tests.rs"]
 mod tests;

@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::attempt::{Attempt, LockGoal, PossibleKeys, WonAttempt};
-use super::command::{Answer, Command, NodeAnswer, NodeIndex, NotifyNext, Value};
-use super::event::{Context, ExtensionFailure, Notice, Ticket};
-use super::fence::FencingToken;
-use super::quorum::{Decision, Vote};
 use super::repair::{Repair, RepairStep, pause};
-use super::round::{Round, RoundId, vote};
-use super::settings::{LockConfig, Renewal};
-use super::time::{Instant, Lease, Ttl, certain_until, fraction};
+use crate::protocol::event::{Context, ExtensionFailure, Notice, Ticket};
+use crate::protocol::fencing::token::FencingToken;
+use crate::protocol::quorum::{Decision, Vote};
+use crate::protocol::round::{Round, RoundId, vote};
+use crate::protocol::settings::{LockConfig, Renewal};
+use crate::protocol::time::{Instant, Lease, Ttl, certain_until, fraction};
+use crate::protocol::wire::{Answer, Command, NodeAnswer, NodeIndex, NotifyNext, Value};
 
 /// State of a held lock.
 #[derive(Clone, Debug, Hash)]
@@ -271,7 +271,7 @@ impl HeldLock {
     ///
     /// The node may have lost its data, and may have our key again from an old copy: from a file, or because a replica was
     /// promoted. But another client cannot have the vote of this node meanwhile. Until `voted_until`, our key could not
-    /// expire. So a node with its data refuses all others, and a node without it [waits](super::restart_check) for longer.
+    /// expire. So a node with its data refuses all others, and a node without it [waits](crate::protocol::restart_check) for longer.
     /// A key that was missing, or that was set while the node could not vote, proves nothing.
     fn read_vote(
         &mut self,
@@ -444,4 +444,4 @@ const ONE_MILLISECOND: Duration = Duration::from_millis(1);
 
 const LONG_HOLD: Duration = Duration::from_secs(600);
 
-open_to_simulator!("held_lock.rs");
+open_to_simulator!("held.rs");

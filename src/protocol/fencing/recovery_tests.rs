@@ -1,11 +1,11 @@
 //! Tests of `marker_recovery.rs`.
 
 use super::*;
-use crate::protocol::command::{Unknown, Waiter};
-use crate::protocol::marker::Process;
+use crate::protocol::fencing::marker::Process;
 use crate::protocol::settings::LockOptions;
 use crate::protocol::store::{Messenger, Store};
 use crate::protocol::time::Ttl;
+use crate::protocol::wire::{Unknown, Waiter};
 
 const WAIT: u64 = 10_102;
 const PATIENCE: u64 = 200;

@@ -1,0 +1,8 @@
+//! Fencing tokens, for fenced locks and elections.
+//!
+//! [`token`] explains why tokens increase. The [`marker`] shows whether a node still has its data, and [`recovery`] lets it vote again
+//! after a loss.
+
+pub mod marker;
+pub mod recovery;
+pub mod token;

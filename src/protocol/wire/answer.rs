@@ -1,0 +1,123 @@
+//! The answers of a node, and whether they count as votes.
+
+use std::time::Duration;
+
+use super::refusal::Unknown;
+use super::value::{Proclamation, Value};
+use crate::protocol::fencing::marker::Nonce;
+use crate::protocol::fencing::token::FencingToken;
+use crate::protocol::time::Instant;
+
+/// What a node replies to a command.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Answer {
+    /// The key was free, and is ours now.
+    Granted,
+    /// The key already existed.
+    Denied,
+    /// The key was free and is ours now. The token was accepted.
+    GrantedWithToken,
+    /// The key is ours, but the token was refused. Either it is not larger than the returned one, or it is too far ahead of
+    /// the node's clock.
+    GrantedWithoutToken(FencingToken),
+    /// The key already existed. Also returns the largest accepted token.
+    DeniedWithToken(FencingToken),
+    /// The key is ours, and the larger token was accepted.
+    TokenRaised,
+    /// The node can vote for fenced locks. Also returns the largest token that it has accepted for any resource.
+    CanVote(FencingToken),
+    /// The node cannot vote for fenced locks yet.
+    CannotVote(MarkerReport),
+    /// The key is ours, and lives at least as long as requested.
+    Present,
+    /// The key was missing, and is set again.
+    Restored,
+    Missing,
+    /// The key has another value.
+    Foreign,
+    /// The key was ours. It is deleted, or will expire after `linger`.
+    Deleted {
+        /// Another client waits for the key, or was just notified.
+        others_wait: bool,
+    },
+    /// The client is in the wait list. Also returns the key, if it exists.
+    OnWaitList(Option<KeyState>),
+    /// The client is not in the wait list.
+    LeftWaitList,
+    /// The key, if it exists.
+    Seen(Option<KeyState>),
+    /// The key, and the last proclamation, which may be from a former holder.
+    Followed(KeyState, Option<Proclamation>),
+    /// The key is ours, and the proclamation is stored.
+    Proclaimed,
+    /// The key was deleted. Also returns its former state.
+    Removed(Option<KeyState>),
+    /// There is no usable answer.
+    Unknown(Unknown),
+}
+
+impl Answer {
+    /// Returns the largest token that the node had accepted before, if the answer contains it.
+    pub fn counter(&self) -> Option<FencingToken> {
+        match self {
+            Answer::GrantedWithoutToken(counter)
+            | Answer::DeniedWithToken(counter)
+            | Answer::CanVote(counter) => Some(*counter),
+            _ => None,
+        }
+    }
+}
+
+/// The answer of a node, and whether it is a vote.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct NodeAnswer {
+    /// A node that cannot vote executes the command anyway, so our key may exist there.
+    pub reply: Answer,
+    /// When the node can vote, or [`Instant::NEVER`] if this is unknown. `None` if the node can vote already, or did not
+    /// answer.
+    pub votes_from: Option<Instant>,
+}
+
+impl NodeAnswer {
+    /// Creates the answer to a command that was sent at `sent_at`, to a node that can vote from `votes_from` on.
+    pub fn new(reply: Answer, sent_at: Instant, votes_from: Instant) -> Self {
+        let is_too_early = sent_at < votes_from && !matches!(reply, Answer::Unknown(_));
+        NodeAnswer { reply, votes_from: is_too_early.then_some(votes_from) }
+    }
+
+    /// Returns the reply, unless the node cannot vote yet.
+    pub fn eligible(&self) -> Option<&Answer> {
+        self.votes_from.is_none().then_some(&self.reply)
+    }
+
+    /// Returns whether the answer is not a vote.
+    pub fn is_not_a_vote(&self) -> bool {
+        self.votes_from.is_some() || matches!(self.reply, Answer::Unknown(_))
+    }
+}
+
+/// The answer of a node that can vote.
+impl From<Answer> for NodeAnswer {
+    fn from(reply: Answer) -> Self {
+        NodeAnswer { reply, votes_from: None }
+    }
+}
+
+/// The reply of a node that cannot vote for fenced locks yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct MarkerReport {
+    /// While the node has this nonce, it has not lost data.
+    pub nonce: Nonce,
+    /// The node has no record that the namespace is in use.
+    pub is_new: bool,
+    /// No token that the node has ever accepted is larger.
+    pub highest: FencingToken,
+}
+
+/// State of a key on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct KeyState {
+    pub value: Value,
+    /// Remaining life. `None` if the key has no expiry.
+    pub expires_in: Option<Duration>,
+}

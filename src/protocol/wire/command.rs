@@ -1,0 +1,272 @@
+//! The commands that a client sends to one node.
+//!
+//! A command that changes an existing lock key contains the whole value of this key, so a node never changes the key of
+//! another client. The only exception is [`Command::Remove`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(doc)]
+use super::answer::Answer;
+use super::key::Key;
+use super::value::{Proclamation, Value};
+use crate::protocol::fencing::marker::{Nonce, SharedConfig, VoteCheck};
+use crate::protocol::fencing::token::FencingToken;
+use crate::protocol::time::Ttl;
+
+/// A client in a wait list. The name is the channel for its notifications.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Waiter(pub Arc<str>);
+
+/// Which client a release notifies after it has deleted the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum NotifyNext {
+    /// No client. The attempt never had a majority, so no client waits for its end.
+    No,
+    /// No client, because another caller of this client goes next. The answer still reports whether other clients wait.
+    ReportOnly,
+    /// The client that has waited longest.
+    Yes,
+}
+
+/// A command to one node.
+///
+/// To add a command, change these files. The compiler names most other places that must handle the command and its answers.
+///
+/// 1. `protocol/wire/command.rs` and `answer.rs`: the command, and its possible answers.
+/// 2. `protocol/store.rs`: its effect. In-memory nodes and the simulator use it.
+/// 3. `node/redis/codec.rs` and `scripts/`: how a server executes it (`encode`, `SCRIPTS`), and what the reply means (`decode_plain`).
+/// 4. `refusal_of` in `node/redis/pipeline.rs`, if some servers must not get the command.
+/// 5. `node/redis/conformance.rs`: add it to the random commands that compare the store with real servers.
+/// 6. `docs/servers.md` and `deploy/redis-cluster/server/users.acl`: the rights that the Redis user needs.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Command {
+    /// Set the key with an expiry if it is missing: [`Answer::Granted`]. Otherwise: [`Answer::Denied`].
+    Acquire {
+        key: Key,
+        value: Value,
+        /// How long the key lives.
+        ttl: Ttl,
+    },
+    /// If the key has this value, let it live for at least `ttl` from now: [`Answer::Present`]. This never shortens its
+    /// life.
+    ///
+    /// If the key is missing, set it again: [`Answer::Restored`]. Without `restore_missing`, leave it missing:
+    /// [`Answer::Missing`]. If the key has another value: [`Answer::Foreign`].
+    Extend {
+        key: Key,
+        value: Value,
+        /// How long the key lives after the node has received the command.
+        ttl: Ttl,
+        /// Whether to set a missing key again.
+        restore_missing: bool,
+        /// What decides whether the node can vote.
+        vote_check: VoteCheck,
+    },
+    /// Set the key if it is missing, and accept the token if it is larger than all earlier ones of the resource:
+    /// [`Answer::GrantedWithToken`].
+    ///
+    /// If only the token is refused: [`Answer::GrantedWithoutToken`]. If the key exists: [`Answer::DeniedWithToken`].
+    Propose {
+        key: Key,
+        value: Value,
+        /// How long the key lives.
+        ttl: Ttl,
+        fence: FencingToken,
+        shared_config: SharedConfig,
+    },
+    /// Accept a larger token if the key has this value: [`Answer::TokenRaised`]. If the token is refused: [`Answer::GrantedWithoutToken`].
+    ///
+    /// If the key does not have this value: [`Answer::Missing`] or [`Answer::Foreign`]. A token is only accepted together
+    /// with the key of its claim, because the proof in [`token`](crate::protocol::fencing::token) depends on this.
+    Raise {
+        /// The lock key.
+        key: Key,
+        value: Value,
+        fence: FencingToken,
+        shared_config: SharedConfig,
+    },
+    /// Ask whether the node can vote for fenced locks: [`Answer::CanVote`] or [`Answer::CannotVote`].
+    ///
+    /// If other clients use the node with other settings, the node refuses the command, unless the intent is
+    /// [`Intent::Overrule`].
+    CheckMarker {
+        /// Any key of the namespace.
+        key: Key,
+        /// Stored at the node if it cannot vote and has no nonce yet.
+        nonce: Nonce,
+        /// What all clients of the namespace have in common.
+        shared_config: SharedConfig,
+        /// What the client is going to do next.
+        intent: Intent,
+    },
+    /// Let the node vote, if its [marker](crate::protocol::fencing::marker) still has this nonce: [`Answer::CanVote`]. Otherwise:
+    /// [`Answer::CannotVote`].
+    AllowVoting {
+        /// Any key of the namespace.
+        key: Key,
+        /// The marker's nonce at the beginning of the wait. See [`recovery`](crate::protocol::fencing::recovery).
+        nonce: Nonce,
+        /// The new nonce if the marker has lost the old one. It must be different from the old one: otherwise, other
+        /// clients that wait with the old nonce would not notice the loss.
+        next_nonce: Nonce,
+        /// The node must not accept this token or a smaller one.
+        floor: FencingToken,
+        shared_config: SharedConfig,
+    },
+    /// Delete the key if it has this value: [`Answer::Deleted`]. Otherwise: [`Answer::Missing`] or [`Answer::Foreign`].
+    Release {
+        key: Key,
+        value: Value,
+        /// If above zero, the key is not deleted, but expires after this time. Until then, no client can get the lock.
+        linger: Ttl,
+        /// For how long to repeat the release if the node does not confirm it. After that, the key has expired. Zero if our
+        /// key cannot exist on the node.
+        retry_for: Duration,
+        notify: NotifyNext,
+    },
+    /// Join the wait list of the key, or stay in it, and read the value: [`Answer::OnWaitList`]. If the node cannot notify
+    /// this client: [`Answer::Seen`].
+    JoinWaitList {
+        key: Key,
+        /// How long the client has waited. Decides its place in the list.
+        waited: Duration,
+    },
+    /// Leave the wait list: [`Answer::LeftWaitList`]. If the key is free, the next client is notified, because it may have been
+    /// this client's turn.
+    LeaveWaitList {
+        /// The lock key.
+        key: Key,
+    },
+    /// Read the value and the remaining life of the key: [`Answer::Seen`].
+    Inspect {
+        /// The lock key.
+        key: Key,
+    },
+    /// If the key has this value, store the [proclamation](crate::protocol::leading) of its holder: [`Answer::Proclaimed`].
+    /// Otherwise: [`Answer::Missing`] or [`Answer::Foreign`].
+    Proclaim {
+        key: Key,
+        value: Value,
+        /// Replaces the former proclamation.
+        said: Proclamation,
+        /// How long the proclamation is kept.
+        ttl: Ttl,
+    },
+    /// Read the value, its remaining life and the proclamation: [`Answer::Followed`]. If the key is missing:
+    /// [`Answer::Seen`].
+    Follow {
+        /// The lock key.
+        key: Key,
+    },
+    /// Delete the key, whatever its value is: [`Answer::Removed`].
+    Remove {
+        /// The lock key.
+        key: Key,
+    },
+}
+
+impl Command {
+    /// Returns whether the command also reads or changes the wait list.
+    pub fn concerns_list(&self) -> bool {
+        match self {
+            Command::Release { notify, .. } => *notify != NotifyNext::No,
+            Command::JoinWaitList { .. } | Command::LeaveWaitList { .. } => true,
+            Command::Acquire { .. }
+            | Command::Extend { .. }
+            | Command::Propose { .. }
+            | Command::Raise { .. }
+            | Command::CheckMarker { .. }
+            | Command::AllowVoting { .. }
+            | Command::Inspect { .. }
+            | Command::Proclaim { .. }
+            | Command::Follow { .. }
+            | Command::Remove { .. } => false,
+        }
+    }
+
+    /// Returns the value to which the command can set the key of a lock, or whose life it extends.
+    pub fn written_value(&self) -> Option<&Value> {
+        match self {
+            Command::Acquire { value, .. }
+            | Command::Extend { value, .. }
+            | Command::Propose { value, .. }
+            | Command::Raise { value, .. } => Some(value),
+            Command::CheckMarker { .. }
+            | Command::AllowVoting { .. }
+            | Command::Release { .. }
+            | Command::JoinWaitList { .. }
+            | Command::LeaveWaitList { .. }
+            | Command::Inspect { .. }
+            | Command::Proclaim { .. }
+            | Command::Follow { .. }
+            | Command::Remove { .. } => None,
+        }
+    }
+
+    /// Returns who decides whether the node can vote.
+    pub fn vote_check(&self) -> VoteCheck {
+        match self {
+            Command::Extend { vote_check, .. } => *vote_check,
+            Command::Propose { shared_config, .. }
+            | Command::Raise { shared_config, .. }
+            | Command::CheckMarker { shared_config, .. }
+            | Command::AllowVoting { shared_config, .. } => VoteCheck::ByMarker(*shared_config),
+            Command::Acquire { .. }
+            | Command::Release { .. }
+            | Command::JoinWaitList { .. }
+            | Command::LeaveWaitList { .. }
+            | Command::Inspect { .. }
+            | Command::Proclaim { .. }
+            | Command::Follow { .. }
+            | Command::Remove { .. } => VoteCheck::ByClient,
+        }
+    }
+
+    pub fn key_mut(&mut self) -> &mut Key {
+        match self {
+            Command::Acquire { key, .. }
+            | Command::Extend { key, .. }
+            | Command::Release { key, .. }
+            | Command::Propose { key, .. }
+            | Command::Raise { key, .. }
+            | Command::CheckMarker { key, .. }
+            | Command::AllowVoting { key, .. }
+            | Command::JoinWaitList { key, .. }
+            | Command::LeaveWaitList { key }
+            | Command::Inspect { key }
+            | Command::Proclaim { key, .. }
+            | Command::Follow { key }
+            | Command::Remove { key } => key,
+        }
+    }
+
+    pub fn key(&self) -> &Key {
+        match self {
+            Command::Acquire { key, .. }
+            | Command::Extend { key, .. }
+            | Command::Release { key, .. }
+            | Command::Propose { key, .. }
+            | Command::Raise { key, .. }
+            | Command::CheckMarker { key, .. }
+            | Command::AllowVoting { key, .. }
+            | Command::JoinWaitList { key, .. }
+            | Command::LeaveWaitList { key }
+            | Command::Inspect { key }
+            | Command::Proclaim { key, .. }
+            | Command::Follow { key }
+            | Command::Remove { key } => key,
+        }
+    }
+}
+
+/// What a client is going to do after a [`Command::CheckMarker`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Intent {
+    /// Nothing yet.
+    Read,
+    /// Record that the namespace is in use, because the client is about to let nodes vote.
+    MarkInUse,
+    /// Replace the settings of other clients, because an operator said so.
+    Overrule,
+}
