@@ -145,8 +145,9 @@ impl LockRequest {
             return Err(AcquireError::Closed);
         }
         let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline);
-        if position.yields_first() {
-            claim = claim.yielding_first();
+        let yield_time = position.yields_first().then(|| position.yield_time());
+        if let Some(at_least) = yield_time {
+            claim = claim.yielding_first(at_least);
         }
         let recovery = is_fenced.then(|| client.recovery(namespace));
         if let Some(recovery) = &recovery {
@@ -174,6 +175,9 @@ impl LockRequest {
         if client.is_closed() {
             active.handle(Event::Abandon);
             return Err(AcquireError::Closed);
+        }
+        if let Some(yielded_for) = yield_time {
+            active.record_turn(yielded_for);
         }
         active.begin_hold(group);
         Ok(Hold(Some(active)))

@@ -5,6 +5,7 @@
 //! | `context.rs` | the nodes, the clock and random numbers. Asks all nodes a question |
 //! | `first_connections.rs` | what `connect` waits for |
 //! | `script_check.rs` | finds out whether the nodes run the scripts of a lock |
+//! | `yielding.rs` | how long a busy client lets other clients go first |
 //! | `queue.rs` | callers of one client that want the same lock wait here |
 //! | `renewals.rs` | one task that wakes all held locks when they are due |
 //! | `recovery.rs` | lets nodes vote for fenced locks and elections |
@@ -44,6 +45,7 @@ pub(crate) mod registry;
 pub(crate) mod renewals;
 pub(crate) mod request;
 pub(crate) mod script_check;
+mod yielding;
 
 /// What all locks of one client share.
 pub(crate) struct Client {

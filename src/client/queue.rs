@@ -3,7 +3,7 @@
 //!
 //! A release hands the lock over to the next local caller, and the nodes notify no other client. If other clients are
 //! waiting, such a series ends after `MOST_HAND_OFFS` hand-offs or after `LONGEST_SERIES`. Then the nodes notify one of
-//! them, and the next local caller lets it go first.
+//! them, and the next local caller lets it go first: see `yielding.rs`.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +14,7 @@ use foldhash::fast::RandomState;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+use crate::client::yielding::{SHORT_YIELD, Yielding};
 use crate::protocol::wire::Key;
 use crate::sync::lock;
 
@@ -22,9 +23,6 @@ const MOST_HAND_OFFS: u32 = 16;
 
 /// After this time, there are no more hand-offs while other clients wait. Otherwise they would wait for 16 long jobs.
 const LONGEST_SERIES: Duration = Duration::from_millis(100);
-
-/// A client that was notified usually acquires the lock within this time.
-const YIELD_TIME: Duration = Duration::from_millis(5);
 
 /// The local queues of all locks.
 pub(crate) struct LocalQueue {
@@ -40,8 +38,17 @@ pub(crate) struct LocalQueue {
 #[derive(Default)]
 struct Queues {
     by_key: HashMap<Key, Arc<CallerQueue>, RandomState>,
-    /// Locks whose queue was removed while other clients were waiting. Until the stored time, another client goes first.
-    recently_notified: HashMap<Key, Instant, RandomState>,
+    /// Contended locks whose queue was removed a moment ago.
+    idle: HashMap<Key, IdleQueue, RandomState>,
+    swept_at: Option<Instant>,
+}
+
+/// What the next queue of a lock takes over, if it is created before `until`.
+struct IdleQueue {
+    since: Instant,
+    until: Instant,
+    others_wait: bool,
+    yielding: Yielding,
 }
 
 /// The queue of one lock. Exists while a local caller requests, holds or releases the lock, or waits for it.
@@ -51,7 +58,6 @@ struct CallerQueue {
     state: Mutex<QueueState>,
 }
 
-#[derive(Default)]
 struct QueueState {
     /// The number of positions. The last one removes the queue.
     positions: usize,
@@ -62,9 +68,14 @@ struct QueueState {
     /// The number of hand-offs since the nodes last notified another client, and the time of the first one.
     hand_offs: u32,
     series_began: Option<Instant>,
+    yielding: Yielding,
 }
 
 impl QueueState {
+    fn has_notified(&self) -> bool {
+        self.others_wait && self.hand_offs == 0
+    }
+
     /// Returns `true` if the next local caller can go before the clients that wait.
     fn series_continues(&self) -> bool {
         self.hand_offs < MOST_HAND_OFFS
@@ -172,20 +183,38 @@ impl LocalQueue {
 
 impl Queues {
     fn add(&mut self, key: &Key) -> Arc<CallerQueue> {
-        let others_wait = self.recently_notified.remove(key).is_some_and(|until| Instant::now() < until);
-        let state = Mutex::new(QueueState { others_wait, ..QueueState::default() });
+        let now = Instant::now();
+        let (others_wait, yielding) = match self.idle.remove(key).filter(|idle| now < idle.until) {
+            Some(idle) => {
+                let pause = now - idle.since;
+                let yielding = idle.yielding.after_pause(pause, now);
+                (idle.others_wait && (pause < SHORT_YIELD || yielding.long_yield(now).is_some()), yielding)
+            }
+            None => (false, Yielding::new(now)),
+        };
+        let state = Mutex::new(QueueState {
+            positions: 0,
+            present: 0,
+            others_wait,
+            hand_offs: 0,
+            series_began: None,
+            yielding,
+        });
         let queue = Arc::new(CallerQueue { turn: Semaphore::new(1), state });
         self.by_key.insert(key.clone(), queue.clone());
         queue
     }
 
-    fn remove(&mut self, key: &Key, others_wait: bool) {
+    fn remove(&mut self, key: &Key, state: &QueueState) {
         self.by_key.remove(key);
-        if others_wait {
-            let now = Instant::now();
-            self.recently_notified.retain(|_, until| now < *until);
-            self.recently_notified.insert(key.clone(), now + YIELD_TIME);
+        let QueueState { others_wait, yielding, .. } = *state;
+        let Some(lifetime) = yielding.lifetime() else { return };
+        let now = Instant::now();
+        if self.swept_at.is_none_or(|swept_at| now >= swept_at + SHORT_YIELD) {
+            self.swept_at = Some(now);
+            self.idle.retain(|_, idle| now < idle.until);
         }
+        self.idle.insert(key.clone(), IdleQueue { since: now, until: now + lifetime, others_wait, yielding });
     }
 }
 
@@ -224,6 +253,7 @@ impl QueuePosition {
     pub(crate) fn end_series(&self) {
         let mut state = lock(&self.queue.state);
         (state.others_wait, state.hand_offs, state.series_began) = (true, 0, None);
+        state.yielding.note_waiter();
     }
 
     /// Keeps the turn, but [`wait_until_idle`](LocalQueue::wait_until_idle) no longer waits for this position.
@@ -242,12 +272,27 @@ impl QueuePosition {
     /// Returns `true` if another client goes first: it holds the lock, or the nodes have just notified it.
     pub(crate) fn yields_first(&self) -> bool {
         let state = lock(&self.queue.state);
-        self.is_behind_others || (state.others_wait && state.hand_offs == 0)
+        self.is_behind_others || state.has_notified()
+    }
+
+    /// Returns how long a caller that [yields](Self::yields_first) leaves a free lock to other clients, at least.
+    pub(crate) fn yield_time(&self) -> Duration {
+        let state = lock(&self.queue.state);
+        state.yielding.long_yield(Instant::now()).filter(|_| state.has_notified()).unwrap_or_default()
+    }
+
+    /// See [`Yielding::note_turn`].
+    pub(crate) fn record_turn(&self, yielded_for: Duration, has_met_others: bool) {
+        lock(&self.queue.state).yielding.note_turn(yielded_for, has_met_others, Instant::now());
     }
 
     /// Stores whether other clients wait, as reported by a release.
     pub(crate) fn record_waiters(&self, others_wait: bool) {
-        lock(&self.queue.state).others_wait = others_wait;
+        let mut state = lock(&self.queue.state);
+        state.others_wait = others_wait;
+        if others_wait {
+            state.yielding.note_waiter();
+        }
     }
 }
 
@@ -259,7 +304,7 @@ impl Drop for QueuePosition {
         state.positions -= 1;
         let is_last = state.positions == 0;
         if is_last {
-            queues.remove(&self.key, state.others_wait);
+            queues.remove(&self.key, &state);
         }
         let was_handed_off = is_last && state.hand_offs > 0;
         drop((state, queues));
@@ -388,7 +433,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn returning_client_yields_for_a_moment_only() {
         let (queues, _) = queues();
-        for (back_after, yields_first) in [(Duration::ZERO, true), (YIELD_TIME, false)] {
+        for (back_after, yields_first) in [(Duration::ZERO, true), (SHORT_YIELD, false)] {
             queues.try_enter(&key("a")).expect("free").record_waiters(true);
             assert_eq!(count(&queues), 0);
             tokio::time::advance(back_after).await;

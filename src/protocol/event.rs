@@ -38,8 +38,8 @@ pub enum Event {
     /// Sent to a holder by the task of a node, if another client may have changed a key. The claim checks whether it
     /// still has the lock.
     KeyChanged,
-    /// Sent to a holder after a node was connected again. The node may have restarted and lost its keys, so the claim
-    /// checks all nodes at once, and sets missing keys again.
+    /// Sent to a holder after a node was connected again, because it may have restarted and lost its keys. Also sent soon after a
+    /// win in which a node denied its vote. The claim checks all nodes at once, and sets missing keys again.
     Reconnected,
     /// A node reports that the lock is free, and that this claim is the next waiter. Both can be wrong, so the
     /// notification is not a vote: the claim tries again, or asks who holds the lock.

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use crate::harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, SHORT_WAIT, promptly, soon};
 use futures::future::join_all;
+use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Guard, Redlock, RunError};
 use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
@@ -164,4 +166,19 @@ async fn work_is_dropped_when_its_lock_is_lost() {
     assert!(matches!(lost, Err(RunError::Lost)), "{lost:?}");
     assert!(!finished.load(Ordering::Relaxed));
     cluster.assert_nothing_left().await;
+}
+
+/// Guarantee: Failed nodes
+#[tokio::test(start_paused = true)]
+async fn winner_with_a_bare_majority_survives_a_restart_before_its_first_renewal() {
+    let nodes = MemoryNodes::new(3);
+    // The key of a competitor, which rolls it back.
+    nodes.hold("a", Duration::from_secs(60));
+    (0..2).for_each(|node| nodes.evict(node, "a"));
+    let guard = nodes.redlock().mutex("a").acquire().await.expect("two of three");
+    nodes.evict(2, "a");
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    nodes.restart_empty(0);
+    let lost = tokio::time::timeout(Duration::from_secs(60), guard.lost()).await;
+    assert!(lost.is_err(), "{}", nodes.history());
 }

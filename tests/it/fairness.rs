@@ -1,10 +1,13 @@
 //! Waiters get their turn at a bounded cost, although a node is down or another waiter is paused.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use redlock_quorum::Redlock;
 use redlock_quorum::testing::MemoryNodes;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::harness::pausable::PausableClient;
@@ -79,4 +82,75 @@ async fn waiter_that_finds_a_minority_free_does_not_spin() {
     waiter.acquire().await.expect_err("the lock is held");
     let scripts = cluster.servers[0].calls("evalsha").await - before;
     assert!(scripts <= 15, "{scripts} scripts in 3 s");
+}
+
+/// Guarantee: Fair share
+#[tokio::test]
+async fn clients_in_a_tight_loop_starve_no_distant_waiter() {
+    let cluster = Cluster::start(1).await;
+    let proxy = Proxy::before(cluster.servers[0].port()).await;
+    let distant =
+        over([proxy.address()]).node_timeout(Duration::from_secs(2)).connect().await.expect("reachable");
+    proxy.delay(Direction::BOTH, Duration::from_millis(40));
+    // Clients, callers of each, and how long they hold the lock and pause, in milliseconds.
+    for (clients, callers, hold, pause) in [(1, 1, 100, 0), (1, 1, 300, 10), (1, 4, 100, 0), (2, 1, 100, 0)] {
+        let name = format!("{clients} x {callers}, {hold} ms, {pause} ms");
+        let (mut busy, holding) = (JoinSet::new(), Arc::new(Notify::new()));
+        for _ in 0..clients {
+            let mutex = cluster.redlock().await.mutex(&name);
+            for (mutex, holding) in vec![(mutex, holding.clone()); callers] {
+                busy.spawn(async move {
+                    loop {
+                        let guard = mutex.acquire().await.expect("its turn comes");
+                        holding.notify_one();
+                        sleep(Duration::from_millis(hold)).await;
+                        let _ = guard.release().await;
+                        if pause > 0 {
+                            sleep(Duration::from_millis(pause)).await;
+                        }
+                    }
+                });
+            }
+        }
+        holding.notified().await;
+        let waited = distant.mutex(&name).acquire_timeout(Duration::from_secs(10)).acquire().await;
+        assert!(waited.is_ok(), "{name}: {waited:?}");
+    }
+}
+
+/// Each waiter is gone before the busy client returns, so it yields in vain.
+#[tokio::test(start_paused = true)]
+async fn yields_in_vain_cost_a_busy_client_at_most_a_fifth() {
+    const JOB: Duration = Duration::from_millis(48);
+    let nodes = MemoryNodes::new(3);
+    let (busy, other) = (nodes.redlock().mutex("a"), nodes.redlock().mutex("a"));
+    tokio::spawn(async move {
+        while other.run(async |_| {}).await.is_ok() {
+            sleep(Duration::from_millis(310)).await;
+        }
+    });
+    let (start, mut waited) = (Instant::now(), Duration::ZERO);
+    for _ in 0..500 {
+        let called = Instant::now();
+        busy.run(|_| {
+            waited += called.elapsed();
+            sleep(JOB)
+        })
+        .await
+        .expect("its turn comes");
+        sleep(Duration::from_millis(2)).await;
+    }
+    assert!(waited <= start.elapsed() / 5, "{waited:?} of {:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn yield_in_vain_leaves_time_for_an_attempt() {
+    let nodes = MemoryNodes::new(3);
+    let (busy, other) = (nodes.redlock().mutex("a"), nodes.redlock().mutex("a"));
+    let guard = busy.acquire().await.expect("free");
+    let waiter = tokio::spawn(async move { other.run(async |_| {}).await });
+    sleep(Duration::from_secs(2)).await;
+    guard.release().await.expect("held until now");
+    waiter.await.expect("no panic").expect("its turn");
+    let _guard = busy.acquire_timeout(Duration::from_millis(50)).acquire().await.expect("free");
 }

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::client::active_claim::ActiveClaim;
 use crate::client::active_claim::results::{Results, WaitingExtension};
@@ -41,6 +42,15 @@ impl ActiveClaim {
             recovery.learn_token(now, self.fencing_token().expect("a fenced lock has a token"));
         }
         Ok(())
+    }
+
+    /// Tells the local queue whether another client has used the time for which this claim has yielded.
+    pub(crate) fn record_turn(self: &Arc<Self>, yielded_for: Duration) {
+        self.with_state(|state| {
+            if let Some(position) = &state.position {
+                position.record_turn(yielded_for, state.claim.has_met_others());
+            }
+        });
     }
 
     /// Waits until the lock is lost or released.

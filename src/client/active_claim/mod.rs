@@ -283,7 +283,12 @@ impl ActiveClaim {
             state.pass_turn(wake_at == Instant::NEVER);
         }
         let watcher = || -> Weak<dyn Watcher> { Arc::<ActiveClaim>::downgrade(self) };
-        state.watching.update(&state.claim, &self.key, now, &self.context.nodes, watcher);
+        let starts_watching =
+            state.watching.update(&state.claim, &self.key, now, &self.context.nodes, watcher);
+        // A competitor has rolled its key back by now. With a bare majority of the keys, one restart would end the lock.
+        if starts_watching && state.claim.was_denied_a_vote() {
+            self.queued_events.push(Event::Reconnected);
+        }
         let is_extending = state.claim.is_extending();
         match (std::mem::replace(&mut state.is_extending, is_extending), is_extending) {
             (false, true) => self.claims.held.extension_begins(),

@@ -34,7 +34,7 @@ impl Watching {
         }
     }
 
-    /// Starts and stops watching the keys, depending on the state of the claim.
+    /// Starts and stops watching the keys, depending on the state of the claim. Returns whether it has just started.
     pub(super) fn update(
         &mut self,
         claim: &Claim,
@@ -42,12 +42,13 @@ impl Watching {
         now: Instant,
         nodes: &[Arc<dyn Node>],
         watcher: impl Fn() -> Weak<dyn Watcher>,
-    ) {
+    ) -> bool {
         match (claim.phase(), *self) {
             (Phase::Held, Watching::At(due)) if now >= due => {
                 *self = Watching::Yes;
                 let value = claim.value().expect("a claim that holds has a value");
                 nodes.iter().for_each(|node| node.watch(key, value, watcher()));
+                return true;
             }
             (Phase::Held | Phase::Claiming, _) | (_, Watching::No) => {}
             (Phase::Lost | Phase::Over, Watching::At(_)) => *self = Watching::No,
@@ -56,5 +57,6 @@ impl Watching {
                 nodes.iter().for_each(|node| node.unwatch(key, &watcher()));
             }
         }
+        false
     }
 }

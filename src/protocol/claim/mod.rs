@@ -24,6 +24,7 @@
 //! and leaves the wait lists.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use self::attempt::{AskOrder, Attempt, LockKind};
 use self::held::HeldLock;
@@ -132,10 +133,11 @@ impl Claim {
     }
 
     /// Makes the claim inspect the lock before its first attempt, and lets other clients go first. Use this if the client
-    /// has just released the lock while other clients were waiting.
+    /// has just released the lock while other clients were waiting. A free lock is left to them for a round trip, or for `at_least`.
     #[must_use]
-    pub fn yielding_first(mut self) -> Self {
+    pub fn yielding_first(mut self, at_least: Duration) -> Self {
         if self.progress.retry.uses_notifications(&self.config) {
+            self.progress.retry.yield_for(at_least);
             let (until, next) = (Instant::from_nanos(0), Next::LetOthersGoFirst);
             self.progress.state = ClaimState::Pausing { until, next };
         }
@@ -223,6 +225,17 @@ impl Claim {
     /// Returns the fencing token. `None` for plain locks, and if the lock was never acquired.
     pub fn fencing_token(&self) -> Option<FencingToken> {
         self.held().and_then(HeldLock::fencing_token)
+    }
+
+    /// Returns whether the claim has noticed another client: it saw a holder, lost an attempt, or was notified.
+    pub fn has_met_others(&self) -> bool {
+        self.progress.retry.has_met_others()
+    }
+
+    /// Returns whether a node had the key of another client when this one won.
+    pub fn was_denied_a_vote(&self) -> bool {
+        let is_denial = |answer: &Answer| matches!(answer, Answer::Denied | Answer::DeniedWithToken(_));
+        self.held().is_some_and(|held| held.votes().count_all(is_denial) > 0)
     }
 
     /// Returns the answers to the attempt that won, including late ones.
@@ -678,11 +691,9 @@ open_to_simulator!("claim.rs");
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
-    use std::time::Duration;
-
     use proptest::collection::vec;
     use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq};
+    use std::collections::VecDeque;
 
     use super::*;
     use crate::protocol::event::AcquireFailure;

@@ -13,7 +13,7 @@ use crate::protocol::time::{Instant, fraction, second_half};
 use crate::protocol::wire::{Answer, NodeAnswer, NodeIndex, Value};
 
 /// If clients split the votes, the claim makes up to this many ordered attempts ([`AskOrder::OneFirst`]). After that, it
-/// pauses as if another client held the lock.
+/// pauses before each attempt, until it sees a holder.
 const MOST_ORDERED_ATTEMPTS: u32 = 8;
 
 /// After this many ordered attempts, the next node is asked first. The current one may have a key that no client uses any
@@ -35,6 +35,8 @@ pub(super) struct Retry {
     last_failure: Option<Box<Failure>>,
     /// How long the slowest node took to answer the last parallel attempt.
     round_trip: Duration,
+    /// How long [`InspectReason::LetOthersGoFirst`] leaves a free lock to other clients, at least.
+    yield_time: Duration,
 }
 
 /// What follows if the claim has not won.
@@ -74,6 +76,7 @@ impl Retry {
             wait_lists: WaitLists::default(),
             last_failure: None,
             round_trip: Duration::ZERO,
+            yield_time: Duration::ZERO,
         }
     }
 
@@ -122,6 +125,14 @@ impl Retry {
     /// Returns how long a release that has begun may take to reach all nodes.
     pub(super) fn grace(&self) -> Duration {
         self.round_trip.max(SHORTEST_GRACE)
+    }
+
+    pub(super) fn yield_for(&mut self, at_least: Duration) {
+        self.yield_time = at_least;
+    }
+
+    pub(super) fn has_met_others(&self) -> bool {
+        self.failures > 0 || !self.wait_lists.notified_by.is_empty()
     }
 
     pub(super) fn ends_at(&self) -> Instant {
@@ -242,7 +253,13 @@ impl Retry {
                 self.wait(longest, *free_in, jitter, context)
             }
             HolderStatus::Split if lets_others_go_first => {
-                NextStep::Wait { until: context.now + self.grace() }
+                // A notification shows that the other client is done. And a yield must not use up the timeout.
+                let limit = if self.has_met_others() {
+                    Duration::ZERO
+                } else {
+                    self.ends_at().since(context.now) / 2
+                };
+                NextStep::Wait { until: context.now + self.grace().max(self.yield_time.min(limit)) }
             }
             HolderStatus::Split => self.after_split(seen, jitter, context),
             HolderStatus::Pending => unreachable!("the inspection is complete"),
@@ -254,7 +271,6 @@ impl Retry {
     /// Several clients have split the votes: asks one node first, so that only one of these clients goes on.
     fn after_split(&mut self, seen: &Round, jitter: u64, context: &Context<'_>) -> NextStep {
         if self.splits == MOST_ORDERED_ATTEMPTS {
-            self.splits = 0;
             return self.pause(None, jitter, context);
         }
         self.splits += 1;

@@ -274,3 +274,27 @@ fn waiters_that_cannot_win_do_not_wake_each_other() {
         assert!(sent <= 100 * history.kind.max_holders() as u64, "{sent} commands to each node in 5 s");
     });
 }
+
+/// The key of a dead holder and a node that is down leave too few free nodes, although no client has a quorum.
+#[test]
+fn waiter_backs_off_while_the_votes_stay_split() {
+    each_history(|history| {
+        if history.nodes != 3 || history.fault != Fault::NodeDown {
+            return;
+        }
+        history.start_holder(60_000..60_001);
+        history.simulation.crash("holder");
+        let node = (history.seed as usize + 1) % 3;
+        for key in history.simulation.nodes().keys(node) {
+            key.strip_prefix("redlock:")
+                .into_iter()
+                .for_each(|name| history.simulation.nodes().evict(node, name));
+        }
+        history.start("waiter", 1, 1, 1..2);
+        history.simulation.run_for(secs(3));
+        let before = history.commands();
+        history.simulation.run_for(secs(5));
+        let sent = history.commands() - before;
+        assert!(sent <= 100 * history.kind.max_holders() as u64, "{sent} commands to each node in 5 s");
+    });
+}

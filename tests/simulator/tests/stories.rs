@@ -116,7 +116,7 @@ impl Stage {
         let shared_config = SharedConfig::of(&config.nodes, config.quorum, config.max_ttl);
         let mut claim = Claim::new(Key::of_lock("", b"k"), Signature::new("w", None), config, deadline);
         if others_first {
-            claim = claim.yielding_first();
+            claim = claim.yielding_first(Duration::ZERO);
         }
         if is_fenced {
             // The wall clock of the client shows the time of the story, so a proposed fencing token is this time in microseconds.

@@ -162,7 +162,7 @@ impl World {
             claim = claim.of_kind(strict.kind());
         }
         if state.others_wait_until.is_some_and(|until| now < until) {
-            claim = claim.yielding_first();
+            claim = claim.yielding_first(Duration::ZERO);
         }
         let (number, reconnects) = (state.begun, state.reconnects);
         state.begun += 1;
