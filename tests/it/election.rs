@@ -84,8 +84,8 @@ async fn invalid_settings_are_rejected_with_field_value_and_limit() {
             "poll_interval is 999µs, but must be at least 1ms",
         ),
         (
-            election().candidate("a:b"),
-            "holder is \"a:b\", but must be without ':', which separates it from the metadata",
+            election().lease(secs(15)).renew_deadline(secs(10)).retry(secs(2)),
+            "lease is 15s, but must be at most the max_ttl of the client (10s)",
         ),
         (nodes.redlock().election(""), "resource is \"\", but must be at least 1 byte"),
     ] {
@@ -101,7 +101,7 @@ async fn invalid_settings_are_rejected_with_field_value_and_limit() {
         let fits = election().lease(lease).renew_deadline(deadline).retry(retry);
         elected(&fits).await.resign().await.expect("still the leader");
     }
-    for lease in [ms(12), ms(20), ms(100), secs(1), LEASE] {
+    for lease in [ms(12), ms(20), ms(100), secs(1), LEASE, secs(15), Duration::MAX] {
         let fits = election().lease(lease);
         assert!(fits.observe().is_ok(), "the defaults for {lease:?}: {:?}", fits.observe());
     }
@@ -443,6 +443,36 @@ async fn status_describes_each_state_of_a_candidate() {
     {
         let map = serde_json::to_value(election.status()).expect("a map");
         assert_eq!((map["role"].as_str(), map["candidate"].as_str()), (Some("idle"), Some("a")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_second_campaign_does_not_change_the_status() {
+    let nodes = MemoryNodes::new(3);
+    let (ours, theirs) = (candidate(&nodes.redlock(), "a"), candidate(&nodes.redlock(), "b"));
+    let _leadership = elected(&ours).await;
+    tokio::spawn(theirs.campaign());
+    all_run().await;
+    for (election, role, since) in [(ours, Role::Leader, secs(1)), (theirs, Role::Candidate, secs(2))] {
+        timeout(secs(1), election.campaign()).await.expect_err("there is a leader");
+        assert_eq!((election.status().role(), election.status().since()), (role, since));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn address_as_a_name_is_read_back_beside_the_metadata() {
+    let nodes = MemoryNodes::new(3);
+    for (name, stored) in
+        [("10.0.0.7:80", r"10.0.0.7\x3a80"), ("[::1]", r"[\x3a\x3a1]"), ("a%3A80", "a%3A80")]
+    {
+        let election = candidate(&nodes.redlock(), name).metadata("rack:4");
+        let _leadership = elected(&election).await;
+        let seen = looking(&nodes.redlock()).leader().await.expect("answered").expect("it leads");
+        assert_eq!((seen.candidate(), seen.metadata()), (name, Some("rack:4")));
+        assert_eq!(election.status().candidate(), name);
+        // Released versions split the value at the first colon after the name.
+        let state = nodes.redlock().mutex("job").inspect().await.expect("answered");
+        assert_eq!(&state.value().expect("held")[32..], format!(":{stored}:rack:4").as_bytes());
     }
 }
 

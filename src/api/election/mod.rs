@@ -1,6 +1,7 @@
 //! Leader election: a fenced lock that its holder keeps until it resigns.
 
 mod leadership;
+mod name;
 mod observer;
 mod publisher;
 mod status;
@@ -82,9 +83,12 @@ impl Election {
     }
 
     /// The name of this candidate: the [holder name](crate::RedlockBuilder::holder) of the client by default.
+    ///
+    /// It can be an address such as `10.0.0.7:8080`. In the lock's value, a colon is stored as `\x3a`. [`Leader::candidate`] restores it;
+    /// [`Inspection::holder`] and older versions of this library show the stored form.
     #[doc(alias = "identity")]
     pub fn candidate(self, candidate: impl Into<String>) -> Self {
-        self.edit(|request| request.holder = Some(candidate.into().into()))
+        self.edit(|request| request.holder = Some(name::escape(&candidate.into()).into()))
     }
 
     /// A text that observers see beside the candidate's name. To publish another text while you lead, use [`proclaim`](LeaderHandle::proclaim).
@@ -93,7 +97,8 @@ impl Election {
     }
 
     /// How long other candidates wait if the leader dies: the [ttl](crate::RedlockBuilder::ttl) of the client by default, 10 s. At most
-    /// [`max_ttl`](crate::RedlockBuilder::max_ttl); a longer lease is reduced.
+    /// [`max_ttl`](crate::RedlockBuilder::max_ttl); a longer lease is reduced, with a warning. If `renew_deadline` or `retry` do not fit
+    /// the reduced lease, the error names `max_ttl`.
     ///
     /// With a shorter lease, the next leader is elected sooner after the death of a leader. But the leader sends more commands, and even a short outage ends its
     /// leadership. Use at least 1 s, and the same lease in all candidates.
@@ -367,7 +372,7 @@ impl Election {
     /// not know about the campaign.
     pub fn status(&self) -> ElectionStatus {
         let LockRequest { client, holder, .. } = &*self.request;
-        let candidate = holder.as_deref().unwrap_or(&client.settings.holder);
+        let candidate = name::unescape(holder.as_deref().unwrap_or(&client.settings.holder));
         lock(&self.state).status(self.name(), candidate, client.context.clock.now())
     }
 

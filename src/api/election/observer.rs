@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::election::name;
 use crate::client::context::ClientContext;
 use crate::clock::sleep_until;
 use crate::error::InspectError;
@@ -22,6 +23,7 @@ const SOONEST: Duration = Duration::from_millis(10);
 #[derive(Clone, PartialEq, Eq)]
 pub struct Leader {
     value: Value,
+    candidate: String,
     proclaimed: Proclamation,
     term: FencingToken,
 }
@@ -29,7 +31,7 @@ pub struct Leader {
 impl Leader {
     fn new(value: Value, proclaimed: Proclamation) -> Self {
         let term = proclaimed.by(&value).expect("what was read as its own").term;
-        Leader { value, proclaimed, term }
+        Leader { candidate: name::unescape(value.holder().unwrap_or_default()), value, proclaimed, term }
     }
 
     fn revision(&self) -> u64 {
@@ -38,7 +40,7 @@ impl Leader {
 
     /// The name of the candidate, not escaped.
     pub fn candidate(&self) -> &str {
-        self.value.holder().unwrap_or_default()
+        &self.candidate
     }
 
     /// Its [term](crate::LeaderHandle::term).

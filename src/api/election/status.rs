@@ -154,63 +154,51 @@ impl serde::Serialize for ElectionStatus {
     }
 }
 
-/// The state of the candidate, kept by its [`Election`](super::Election).
+/// The state of the candidate, shared by an [`Election`](super::Election) and its clones. Several of them can campaign at once.
 pub(super) struct CandidateState {
+    /// When the candidate began to campaign, or became idle.
     since: Instant,
-    part: Part,
+    campaigns: usize,
+    leadership: Option<Elected>,
     pub(super) last_error: Option<String>,
 }
 
-enum Part {
-    Idle,
-    Candidate,
-    Leader(FencingToken, LockHandle),
+struct Elected {
+    at: Instant,
+    term: FencingToken,
+    lock: LockHandle,
 }
 
 impl CandidateState {
     pub(super) fn idle(now: Instant) -> Self {
-        CandidateState { since: now, part: Part::Idle, last_error: None }
+        CandidateState { since: now, campaigns: 0, leadership: None, last_error: None }
     }
 
-    pub(super) fn leads(&mut self, now: Instant, term: FencingToken, watch: LockHandle) {
-        *self = CandidateState { since: now, part: Part::Leader(term, watch), last_error: None };
+    pub(super) fn leads(&mut self, now: Instant, term: FencingToken, lock: LockHandle) {
+        (self.leadership, self.last_error) = (Some(Elected { at: now, term, lock }), None);
     }
 
-    /// Ends a campaign or a leadership.
-    fn become_idle(&mut self, now: Instant) {
-        (self.since, self.part) = (now, Part::Idle);
-    }
-
-    /// Ends the leadership with this term, unless a new campaign has started.
+    /// Ends the leadership with this term, unless a later one has begun.
     pub(super) fn ends(&mut self, now: Instant, term: FencingToken) {
-        if matches!(self.part, Part::Leader(other, _) if other == term) {
-            self.become_idle(now);
+        if self.leadership.take_if(|elected| elected.term == term).is_some() && self.campaigns == 0 {
+            self.since = now;
         }
     }
 
-    pub(super) fn status(&self, election: String, candidate: &str, now: Instant) -> ElectionStatus {
-        let (role, term, remaining) = match &self.part {
-            Part::Idle => (Role::Idle, None, Duration::ZERO),
-            Part::Candidate => (Role::Candidate, None, Duration::ZERO),
-            Part::Leader(term, watch) => {
-                let remaining = watch.remaining();
-                let role = if remaining.is_zero() { Role::Lost } else { Role::Leader };
-                (role, Some(*term), remaining)
-            }
+    pub(super) fn status(&self, election: String, candidate: String, now: Instant) -> ElectionStatus {
+        let remaining = self.leadership.as_ref().map_or(Duration::ZERO, |elected| elected.lock.remaining());
+        let (role, since, term) = match &self.leadership {
+            Some(elected) if !remaining.is_zero() => (Role::Leader, elected.at, Some(elected.term)),
+            _ if self.campaigns > 0 => (Role::Candidate, self.since, None),
+            Some(elected) => (Role::Lost, elected.at, Some(elected.term)),
+            None => (Role::Idle, self.since, None),
         };
-        ElectionStatus {
-            election,
-            candidate: candidate.to_owned(),
-            role,
-            since: now.since(self.since),
-            term,
-            remaining,
-            last_error: self.last_error.clone(),
-        }
+        let last_error = self.last_error.clone().filter(|_| role != Role::Leader);
+        ElectionStatus { election, candidate, role, since: now.since(since), term, remaining, last_error }
     }
 }
 
-/// A running campaign. If it is dropped without a victory, the status is idle again.
+/// Counts as a running campaign until it is dropped.
 pub(super) struct Campaign<'a> {
     state: &'a Mutex<CandidateState>,
     clock: &'a dyn Clock,
@@ -218,7 +206,11 @@ pub(super) struct Campaign<'a> {
 
 impl<'a> Campaign<'a> {
     pub(super) fn begin(state: &'a Mutex<CandidateState>, clock: &'a dyn Clock) -> Self {
-        *lock(state) = CandidateState { since: clock.now(), part: Part::Candidate, last_error: None };
+        let mut locked = lock(state);
+        if locked.campaigns == 0 {
+            (locked.since, locked.last_error) = (clock.now(), None);
+        }
+        locked.campaigns += 1;
         Campaign { state, clock }
     }
 }
@@ -226,8 +218,9 @@ impl<'a> Campaign<'a> {
 impl Drop for Campaign<'_> {
     fn drop(&mut self) {
         let mut state = lock(self.state);
-        if matches!(state.part, Part::Candidate) {
-            state.become_idle(self.clock.now());
+        state.campaigns -= 1;
+        if state.campaigns == 0 {
+            state.since = self.clock.now();
         }
     }
 }

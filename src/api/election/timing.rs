@@ -18,13 +18,32 @@ pub(super) struct Timing {
 }
 
 impl Timing {
-    /// Checks the settings against each other: `retry + node_timeout <= renew_deadline <= lease - drift - margin`.
-    /// Returns the settings of the lock, and the poll interval.
+    /// Returns the settings of the lock, and the poll interval. A lease above `max_ttl` is reduced.
     pub(super) fn check(&self, client: &Client) -> Result<(LockOptions, Duration), SettingsError> {
         let (asked, max_ttl) = (&client.settings.options, client.config().max_ttl.as_duration());
         let wished = self.lease.unwrap_or(asked.ttl);
         client.log_long_ttl(wished, client.config());
-        let lease = Ttl::from_duration(wished.min(max_ttl));
+        self.check_with(wished.min(max_ttl), asked, max_ttl).map_err(|error| {
+            if self.check_with(wished, asked, max_ttl).is_err() {
+                return error;
+            }
+            // The settings fit each other. Only the reduction has broken them.
+            SettingsError::new(
+                "lease",
+                wished,
+                format_args!("at most the max_ttl of the client ({max_ttl:?})"),
+            )
+        })
+    }
+
+    /// Checks the settings against each other: `retry + node_timeout <= renew_deadline <= lease - drift - margin`.
+    fn check_with(
+        &self,
+        wished: Duration,
+        asked: &LockOptions,
+        max_ttl: Duration,
+    ) -> Result<(LockOptions, Duration), SettingsError> {
+        let lease = Ttl::from_duration(wished);
         let drift = asked.drift.allowance(lease);
         let lease = lease.as_duration();
         let least = drift.saturating_add(asked.margin.unwrap_or(SHORT_MARGIN));
