@@ -233,11 +233,13 @@ impl Redlock {
 
     /// Shuts down this client and its clones. New and waiting calls get [`Closed`](crate::AcquireError::Closed).
     ///
+    /// Holders and leaders get the step-down signal, [`shutting_down`](crate::Guard::shutting_down), and their locks are still renewed.
+    ///
     /// Waits until all guards are dropped, at most for `timeout`. Then it stops renewing the remaining locks, and returns their keys. For their
     /// holders, `lost()` completes and `is_valid()` becomes `false`.
     ///
     /// These holders still need time to stop. So other clients get such a lock only when its validity ends, after at most one ttl, or when
-    /// the holder drops its own guard. For a quick hand-over, end your work before this call.
+    /// the holder drops its own guard. For a quick hand-over, end your work at the step-down signal.
     ///
     /// A program can also end without this call: dropped guards release their locks.
     ///

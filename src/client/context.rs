@@ -8,6 +8,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
+use crate::client::shutdown::ShutdownSignal;
 use crate::clock::{Clock, sleep_until};
 use crate::entropy::Entropy;
 use crate::node::memory::Host;
@@ -31,6 +32,7 @@ pub(crate) struct ClientContext {
     pub(crate) runtime: Handle,
     /// Its receivers notice when neither the client nor one of its locks is left.
     pub(crate) alive: watch::Sender<()>,
+    pub(crate) shutdown: Arc<ShutdownSignal>,
     /// Only in a simulated process.
     pub(crate) host: Option<Arc<dyn Host>>,
 }
@@ -43,7 +45,8 @@ impl ClientContext {
         entropy: Arc<dyn Entropy>,
         voters: Arc<watch::Sender<Voters>>,
     ) -> Self {
-        ClientContext { nodes, clock, entropy, voters, runtime, alive: watch::Sender::default(), host: None }
+        let (alive, shutdown) = Default::default();
+        ClientContext { nodes, clock, entropy, voters, runtime, alive, shutdown, host: None }
     }
 
     /// Notifies the next waiting client, if the lock is free.

@@ -2,6 +2,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
+//! | `shutdown.rs` | the signal that a shutdown has begun |
 //! | `context.rs` | the nodes, the clock and random numbers. Asks all nodes a question |
 //! | `first_connections.rs` | what `connect` waits for |
 //! | `script_check.rs` | finds out whether the nodes run the scripts of a lock |
@@ -20,8 +21,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-use tokio::sync::Notify;
 
 use self::active_claim::{ActiveClaim, ActiveClaims};
 use self::context::ClientContext;
@@ -45,6 +44,7 @@ pub(crate) mod registry;
 pub(crate) mod renewals;
 pub(crate) mod request;
 pub(crate) mod script_check;
+pub(crate) mod shutdown;
 mod yielding;
 
 /// What all locks of one client share.
@@ -58,8 +58,6 @@ pub(crate) struct Client {
     pub(crate) group: Arc<str>,
     pub(crate) known_groups: monitoring::KnownGroups,
     has_logged_long_ttl: AtomicBool,
-    closed: AtomicBool,
-    closing: Notify,
 }
 
 /// The settings of a client, which its locks can change.
@@ -96,8 +94,6 @@ impl Client {
             group: "mutex".into(),
             known_groups: monitoring::KnownGroups::default(),
             has_logged_long_ttl: AtomicBool::new(false),
-            closed: AtomicBool::new(false),
-            closing: Notify::new(),
         })
     }
 
@@ -132,22 +128,18 @@ impl Client {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::SeqCst)
+        self.context.shutdown.has_begun()
     }
 
     /// Completes when the client is shut down.
     pub(crate) async fn closed(&self) {
-        let closing = self.closing.notified();
-        if !self.is_closed() {
-            closing.await;
-        }
+        self.context.shutdown.wait().await;
     }
 
     /// Ends all calls, and waits until all locks are released, at most for `timeout`. Then revokes the others, and returns their
     /// keys.
     pub(crate) async fn shut_down(&self, namespace: &str, timeout: Duration) -> Vec<Key> {
-        self.closed.store(true, Ordering::SeqCst);
-        self.closing.notify_waiters();
+        self.context.shutdown.begin();
         let clock = &*self.context.clock;
         self.claims.held.wait_until_empty(clock, clock.now() + timeout).await;
         let left = self.claims.held.all();

@@ -51,6 +51,7 @@ mod send;
 mod sentinel;
 mod settings;
 mod states;
+mod step_down;
 mod surface;
 mod tidy;
 mod time_to_stop;

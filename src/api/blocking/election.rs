@@ -24,7 +24,7 @@ use crate::protocol::fencing::token::FencingToken;
 /// # let redlock = redlock_quorum::testing::MemoryNodes::new(3).builder().connect_blocking()?;
 /// # let mut jobs = vec!["report"];
 /// redlock.election("scheduler").run(|leader| {
-///     while leader.is_leader() {
+///     while leader.is_leader() && !leader.is_shutting_down() {
 ///         let Some(job) = jobs.pop() else { break };
 ///         println!("starting {job} in term {}", leader.term());
 ///     }
@@ -169,6 +169,18 @@ impl Leadership {
     /// The time until the leadership is lost, if it is not renewed. Does not ask the nodes.
     pub fn remaining(&self) -> Duration {
         self.handle.remaining()
+    }
+
+    /// Returns `true` once [`shutdown`](crate::blocking::Redlock::shutdown) is called. Then finish the work, and return or resign. See
+    /// [`LeaderHandle::shutting_down`].
+    pub fn is_shutting_down(&self) -> bool {
+        self.handle.is_shutting_down()
+    }
+
+    /// Sleeps for `timeout`, or until a shutdown begins. Returns [`is_shutting_down`](Leadership::is_shutting_down). A loss does not end the sleep.
+    pub fn wait_for_shutdown(&self, timeout: Duration) -> bool {
+        let signal = self.handle.shutting_down();
+        self.thread.run(async move { tokio::time::timeout(timeout, signal).await.is_ok() })
     }
 
     /// Returns a handle for other threads. Dropping it has no effect.

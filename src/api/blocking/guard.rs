@@ -80,6 +80,18 @@ impl Guard {
         self.held().ensure_valid_for(needed)
     }
 
+    /// Returns `true` once [`shutdown`](crate::blocking::Redlock::shutdown) is called. Then finish the work, and drop the guard. See
+    /// [`Guard::shutting_down`](crate::Guard::shutting_down).
+    pub fn is_shutting_down(&self) -> bool {
+        self.held().is_shutting_down()
+    }
+
+    /// Sleeps for `timeout`, or until a shutdown begins. Returns [`is_shutting_down`](Guard::is_shutting_down). A loss does not end the sleep.
+    pub fn wait_for_shutdown(&self, timeout: Duration) -> bool {
+        let signal = self.held().shutting_down();
+        self.thread.run(async move { tokio::time::timeout(timeout, signal).await.is_ok() })
+    }
+
     /// Extends the lock to `ttl` from now. Only needed without automatic renewal. See [`Guard::extend`](crate::Guard::extend).
     ///
     /// # Errors

@@ -125,6 +125,23 @@ impl LeaderHandle {
         self.lock.lost()
     }
 
+    /// The step-down signal for a graceful shutdown: waits until [`shutdown`](crate::Redlock::shutdown) is called. Then finish your work, and return
+    /// from the closure or resign: the next leader is elected at once. This process leads until you do, or until the timeout of `shutdown` ends.
+    /// A loss does not complete this future: see [`lost`](LeaderHandle::lost).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    #[doc(alias("graceful", "step_down"))]
+    pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.lock.shutting_down()
+    }
+
+    /// Returns whether [`shutting_down`](LeaderHandle::shutting_down) would complete now.
+    pub fn is_shutting_down(&self) -> bool {
+        self.lock.is_shutting_down()
+    }
+
     /// Publishes a text for [observers](crate::Election::observe), for example the address of this process. At most 4096 bytes. Observers see it until the leadership ends.
     ///
     /// # Errors

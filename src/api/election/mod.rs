@@ -148,6 +148,8 @@ impl Election {
     ///
     /// If the leadership is lost, `lead` is stopped at its next `.await`, and the process waits to be elected again. The next leader
     /// starts when the lease ends. Tasks that `lead` has spawned are not stopped, unless they are in a [`JoinSet`](tokio::task::JoinSet).
+    /// Code in `lead` that waits for [`lost`](LeaderHandle::lost) never runs: for async clean-up after a loss, use
+    /// [`campaign`](Election::campaign). For a graceful shutdown, return at [`shutting_down`](LeaderHandle::shutting_down).
     ///
     /// `lead` is a closure, an async closure or a function. It can be called several times, so it must borrow what it uses. An `async move` closure that uses
     /// a captured value does not compile. To run an election in its own task, move the value into the task, not into the closure:
@@ -163,6 +165,32 @@ impl Election {
     /// let task = tokio::spawn(async move {
     ///     election.run(async |leader| app.serve(leader).await).await
     /// });
+    /// # task.await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// For the same reason, an async closure cannot change what it has captured. If a value needs `&mut`, such as a
+    /// [`watch::Receiver`](tokio::sync::watch::Receiver), clone it in the closure. If it cannot be cloned, put it in a
+    /// [`tokio::sync::Mutex`].
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let redlock = redlock_quorum::testing::MemoryNodes::new(3).redlock();
+    /// let (sender, config) = tokio::sync::watch::channel(1);
+    /// let election = redlock.election("scheduler");
+    /// let task = tokio::spawn(async move {
+    ///     let lead = async |_leader| {
+    ///         let mut config = config.clone();
+    ///         while config.changed().await.is_ok() {
+    ///             println!("applying version {}", *config.borrow_and_update());
+    ///         }
+    ///     };
+    ///     election.run(lead).await
+    /// });
+    /// sender.send(2)?;
+    /// # drop(sender);
     /// # task.await??;
     /// # Ok(())
     /// # }
@@ -241,7 +269,7 @@ impl Election {
         }
     }
 
-    /// Waits until this process is elected, without a timeout. Use it if [`run`](Election::run) does not fit.
+    /// Waits until this process is elected, without a timeout. Use it instead of [`run`](Election::run) to clean up after a loss.
     ///
     /// # Errors
     ///
@@ -258,10 +286,11 @@ impl Election {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let redlock = redlock_quorum::testing::MemoryNodes::new(3).redlock();
     /// # async fn schedule() {}
+    /// # async fn clean_up() {}
     /// let leadership = redlock.election("scheduler").campaign().await?;
     /// tokio::select! {
     ///     () = schedule() => {}
-    ///     () = leadership.lost() => eprintln!("stopped: the leadership is lost"),
+    ///     () = leadership.lost() => clean_up().await,
     /// }
     /// # Ok(())
     /// # }

@@ -159,6 +159,23 @@ impl Guard {
         self.handle.lost()
     }
 
+    /// The step-down signal for a graceful shutdown: waits until [`shutdown`](crate::Redlock::shutdown) is called. Then finish your work, and drop the
+    /// guard. The lock is still renewed until you do, or until the timeout of `shutdown` ends. A loss does not complete this future: see
+    /// [`lost`](Guard::lost).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    #[doc(alias("graceful", "step_down"))]
+    pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.handle.shutting_down()
+    }
+
+    /// Returns whether [`shutting_down`](Guard::shutting_down) would complete now.
+    pub fn is_shutting_down(&self) -> bool {
+        self.handle.is_shutting_down()
+    }
+
     /// Extends the lock to `ttl` from now. You rarely need this, because locks are renewed automatically.
     ///
     /// The remaining time never becomes shorter. A `ttl` above [`max_ttl`](crate::RedlockBuilder::max_ttl) is reduced to `max_ttl`, if the lock

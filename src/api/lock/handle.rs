@@ -117,6 +117,21 @@ impl LockHandle {
         }
     }
 
+    /// Waits until the shutdown of the client begins, like [`Guard::shutting_down`](crate::Guard::shutting_down).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
+        let shutdown = self.first.context.shutdown.clone();
+        async move { shutdown.wait().await }
+    }
+
+    /// Returns whether [`shutting_down`](LockHandle::shutting_down) would complete now.
+    pub fn is_shutting_down(&self) -> bool {
+        self.first.context.shutdown.has_begun()
+    }
+
     /// Extends the lock, like [`Guard::extend`](crate::Guard::extend).
     ///
     /// # Errors

@@ -1,0 +1,29 @@
+//! The signal that the shutdown of a client has begun. It ends calls that wait, and asks holders to finish.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::Notify;
+
+#[derive(Default)]
+pub(crate) struct ShutdownSignal {
+    has_begun: AtomicBool,
+    begins: Notify,
+}
+
+impl ShutdownSignal {
+    pub(super) fn begin(&self) {
+        self.has_begun.store(true, Ordering::SeqCst);
+        self.begins.notify_waiters();
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::SeqCst)
+    }
+
+    pub(crate) async fn wait(&self) {
+        let begins = self.begins.notified();
+        if !self.has_begun() {
+            begins.await;
+        }
+    }
+}
