@@ -1,15 +1,19 @@
-//! The verbs of all kinds of locks: `acquire`, `run`, `inspect` and their variants. To add one, add it to both macros.
+//! The verbs of all kinds of locks: `acquire`, `run`, `inspect` and their variants. To add one, add it to `verbs!`, and to
+//! `blocking_verbs!` if synchronous code needs it.
 //!
 //! They are inherent methods, so that users need no import. Their bodies only combine what a [`Kind`] supplies with what a [`Guard`] does.
 //! Each future owns a clone of the lock, and creates its inner futures itself: a captured future would be stored twice.
 
 use std::convert::identity;
 use std::future::{Future, IntoFuture};
+use std::panic::resume_unwind;
 use std::pin::Pin;
+
+use tokio::task::JoinSet;
 
 use crate::api::lock::any::AnyLock;
 use crate::api::lock::fenced::{FencedGuard, FencedMutex};
-use crate::api::lock::guard::Guard;
+use crate::api::lock::guard::{Guard, Owner};
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
@@ -101,8 +105,8 @@ macro_rules! verbs {
             /// call returns at once. The keys then stay until the validity ends, so that requests in flight have the
             /// [`margin`](crate::RedlockBuilder::margin) to finish.
             ///
-            /// `work` is a closure, an async closure or a function. It must not block the thread: see [`Guard`]. It gets a [`LockHandle`], for
-            /// example to check the remaining time before a step that must not be interrupted.
+            /// `work` is a closure, an async closure or a function. It gets a [`LockHandle`], for example to check the remaining time before a
+            /// step that must not be interrupted. It must not block the thread: for that, use [`run_blocking`](Self::run_blocking).
             ///
             /// # Errors
             ///
@@ -118,6 +122,15 @@ macro_rules! verbs {
             #[doc = concat!("let total = lock.run(async |_lock", $(", _", stringify!($token),)? "| charge().await).await?;")]
             /// assert_eq!(total, 42);
             /// # Ok(()) }
+            /// ```
+            ///
+            /// To pass on an `impl AsyncFnOnce`, call it in an async closure:
+            ///
+            /// ```
+            /// # use redlock_quorum::*;
+            #[doc = concat!("async fn locked<T>(lock: &", stringify!($Lock), ", work: impl AsyncFnOnce(LockHandle) -> T) -> Result<T, RunError> {")]
+            #[doc = concat!("    lock.run(async |handle", $(", _", stringify!($token),)? "| work(handle).await).await")]
+            /// }
             /// ```
             #[doc(alias = "using")]
             pub fn run<T, W>(&self, work: W) -> impl Future<Output = Result<T, RunError>> + use<T, W>
@@ -179,6 +192,37 @@ macro_rules! verbs {
                 async move { Ok(lock.wait().await?.run_to_end(with_token!(work $(, $token)?)).await) }
             }
 
+            /// Like [`run`](Self::run), for synchronous `work`, such as a computation or a blocking database driver. It runs on tokio's
+            /// [blocking pool](tokio::task::spawn_blocking), and the lock is held and renewed until it has returned.
+            ///
+            /// A thread cannot be stopped, even if the lock is lost. So call [`ensure_valid_for`](LockHandle::ensure_valid_for) before each step.
+            /// If `work` panics, the lock is released, and the panic continues in the caller.
+            ///
+            /// # Errors
+            ///
+            /// See [`RunError`]. `Lost` is returned after `work` has ended, and its result is dropped. If the lock is lost before the pool has a
+            /// free thread, `work` does not start.
+            ///
+            /// # Cancel safety
+            ///
+            /// If the future is dropped, `work` that has started continues, and keeps the lock until it returns. Renewals need the runtime of the
+            /// client, so await this call before that runtime ends.
+            ///
+            #[doc = example!($example)]
+            #[doc = concat!("let sum = lock.run_blocking(|_lock", $(", _", stringify!($token),)? "| (1..=100).sum::<u32>()).await?;")]
+            /// assert_eq!(sum, 5050);
+            /// # Ok(()) }
+            /// ```
+            #[doc(alias = "spawn_blocking")]
+            pub fn run_blocking<T, W>(&self, work: W) -> impl Future<Output = Result<T, RunError>> + Send + use<T, W>
+            where
+                W: FnOnce(LockHandle, $($Token)?) -> T + Send + 'static,
+                T: Send + 'static,
+            {
+                let lock = self.clone();
+                async move { run_on_thread(lock.wait().await?, with_token!(work $(, $token)?)).await }
+            }
+
             /// Shows who holds the lock. Changes nothing.
             ///
             /// # Errors
@@ -223,6 +267,27 @@ macro_rules! verbs {
             }
         }
     };
+}
+
+/// The thread owns the guard, so that the lock outlives a caller that is dropped.
+async fn run_on_thread<T: Send + 'static>(
+    mut guard: Guard,
+    work: impl FnOnce(LockHandle) -> T + Send + 'static,
+) -> Result<T, RunError> {
+    guard.owner = Owner::Run;
+    // Unlike a `JoinHandle`, a dropped set cancels work that still waits for a thread.
+    let mut thread = JoinSet::new();
+    thread.spawn_blocking(move || {
+        let value = (!guard.is_lost()).then(|| work(guard.handle()))?;
+        Some((guard.end(), value))
+    });
+    match thread.join_next().await.expect("the set has one task") {
+        Ok(Some((end, value))) => end.await.check(value),
+        Ok(None) => Err(RunError::Lost),
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and the work has not started.
+        Err(_) => Err(AcquireError::Closed.into()),
+    }
 }
 
 /// Turns the work of the user into a function of the handle alone.

@@ -44,6 +44,7 @@ mod recipes;
 mod reconfigure;
 mod renewal;
 mod restart;
+mod run_blocking;
 mod scenarios;
 mod scripts;
 mod semaphore;
