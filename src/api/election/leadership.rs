@@ -11,7 +11,7 @@ use crate::api::election::status::CandidateState;
 use crate::api::lock::guard::Guard;
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::run::HoldEnd;
-use crate::error::{ProclaimError, ReleaseError, SettingsError};
+use crate::error::{AcquireError, ProclaimError, ReleaseError, SettingsError};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::leading::LONGEST_PROCLAMATION;
 use crate::protocol::wire::Answer;
@@ -29,12 +29,21 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    pub(super) fn begin(state: &Arc<Mutex<CandidateState>>, guard: Guard) -> Self {
+    /// Stores the term on the nodes, so that observers find this leader. If the nodes do not confirm it, the leader still leads, and the
+    /// publisher repeats it. Fails if the leadership has ended in the meantime.
+    pub(super) async fn begin(state: &Arc<Mutex<CandidateState>>, guard: Guard) -> Result<Self, AcquireError> {
         let lock_handle = guard.handle().valid_until_lost();
-        lock(state).leads(lock_handle.first.now(), lock_handle.token(), lock_handle.clone());
         let publisher = Publisher::start(&lock_handle);
+        publisher.publish(None).await;
+        if lock_handle.is_shutting_down() {
+            return Err(AcquireError::Closed);
+        }
+        if !lock_handle.is_valid() {
+            return Err(AcquireError::TooLate(Box::new(guard.acquire_report().about(lock_handle.first.key()))));
+        }
+        lock(state).leads(lock_handle.first.now(), lock_handle.token(), lock_handle.clone());
         let ending = Ending { state: state.clone(), publisher: publisher.clone() };
-        Leadership { ending, guard, handle: LeaderHandle { lock: lock_handle, publisher } }
+        Ok(Leadership { ending, guard, handle: LeaderHandle { lock: lock_handle, publisher } })
     }
 
     /// Returns a handle for other tasks. Dropping it has no effect.
@@ -184,7 +193,7 @@ impl LeaderHandle {
         }
         let round = self.publisher.publish(Some(text)).await;
         let quorum = self.publisher.active.config.quorum;
-        if round.count_all(|reply| *reply == Answer::Proclaimed) >= quorum.majority() {
+        if self.publisher.is_stored(&round) {
             return Ok(());
         }
         let is_gone = |reply: &Answer| matches!(reply, Answer::Missing | Answer::Foreign);

@@ -302,8 +302,9 @@ impl Election {
             let (request, _) = election.check()?;
             let _campaign = Campaign::begin(&election.state, &*request.client.context.clock);
             loop {
-                match request.acquire(request.deadline()?).await {
-                    Ok(hold) => return Ok(election.elected(hold)),
+                let attempt = async { election.elected(request.acquire(request.deadline()?).await?).await };
+                match attempt.await {
+                    Ok(leadership) => return Ok(leadership),
                     Err(
                         error @ (AcquireError::Closed | AcquireError::Refused(_) | AcquireError::Settings(_)),
                     ) => {
@@ -331,7 +332,8 @@ impl Election {
         let election = self.clone();
         async move {
             let (request, _) = election.check()?;
-            Ok(request.try_acquire().await?.map(|hold| election.elected(hold)))
+            let Some(hold) = request.try_acquire().await? else { return Ok(None) };
+            election.elected(hold).await.map(Some)
         }
     }
 
@@ -353,7 +355,8 @@ impl Election {
         }
     }
 
-    /// Asks the nodes who leads now.
+    /// Asks the nodes who leads now. Once [`campaign`](Election::campaign) has returned, this names the new leader in each client that reaches the
+    /// quorum that elected it, unless these nodes failed to store its term within the node timeout.
     ///
     /// # Errors
     ///
@@ -411,10 +414,10 @@ impl Election {
         Ok((self.request.clone().with(|request| *request.options_mut() = options), poll_interval))
     }
 
-    fn elected(&self, hold: Hold) -> Leadership {
-        let leadership = Leadership::begin(&self.state, Guard::new(hold));
+    async fn elected(&self, hold: Hold) -> Result<Leadership, AcquireError> {
+        let leadership = Leadership::begin(&self.state, Guard::new(hold)).await?;
         debug!(election = %printable(&self.name()), term = %leadership.term(), "elected");
-        leadership
+        Ok(leadership)
     }
 
     fn name(&self) -> String {

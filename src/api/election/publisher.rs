@@ -7,10 +7,9 @@ use tokio::sync::Mutex as AsyncMutex;
 use crate::api::lock::handle::LockHandle;
 use crate::client::active_claim::ActiveClaim;
 use crate::clock::sleep_until;
-use crate::node::ReplySender;
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::round::Round;
-use crate::protocol::wire::{Command, Proclamation, Value};
+use crate::protocol::wire::{Answer, Command, Proclamation, Value};
 
 pub(super) struct Publisher {
     pub(super) active: Arc<ActiveClaim>,
@@ -21,14 +20,12 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// Stores the term on the nodes before the leader can publish a text, and repeats this until the leadership ends.
+    /// Repeats the publication until the leadership ends. The caller makes the first one.
     pub(super) fn start(leadership: &LockHandle) -> Arc<Self> {
         let (active, term) = (leadership.first.clone(), leadership.token());
         let value = active.value().expect("an acquired lock has a value");
         let publisher = Arc::new(Publisher { active, value, term, text: AsyncMutex::default() });
-        let (context, command) = (&publisher.active.context, publisher.command(&(0, String::new())));
-        context.nodes.iter().for_each(|node| node.submit(command.clone(), ReplySender::ignored()));
-        context.runtime.spawn(publisher.clone().repeat(leadership.clone()));
+        publisher.active.context.runtime.spawn(publisher.clone().repeat(leadership.clone()));
         publisher
     }
 
@@ -44,12 +41,19 @@ impl Publisher {
         }
     }
 
+    /// Waits until a quorum has stored the text, at most for the node timeout. Then each quorum of readers finds it.
     pub(super) async fn publish(&self, new: Option<String>) -> Round {
         let mut text = self.text.lock().await;
         if let Some(new) = new {
             *text = (text.0 + 1, new);
         }
-        self.active.context.ask_all(&self.active.config, &self.command(&text)).await
+        let command = self.command(&text);
+        let is_enough = |round: &Round| round.is_complete() || self.is_stored(round);
+        self.active.context.ask_until(&self.active.config, |_| command.clone(), is_enough).await
+    }
+
+    pub(super) fn is_stored(&self, round: &Round) -> bool {
+        round.count_all(|reply| *reply == Answer::Proclaimed) >= self.active.config.quorum.majority()
     }
 
     fn command(&self, (revision, text): &(u64, String)) -> Command {
