@@ -3,6 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `shutdown.rs` | the signal that a shutdown has begun |
+//! | `observers.rs` | wakes the observers of elections |
 //! | `context.rs` | the nodes, the clock and random numbers. Asks all nodes a question |
 //! | `first_connections.rs` | what `connect` waits for |
 //! | `script_check.rs` | finds out whether the nodes run the scripts of a lock |
@@ -38,6 +39,7 @@ pub(crate) mod acquire;
 pub(crate) mod active_claim;
 pub(crate) mod context;
 pub(crate) mod first_connections;
+pub(crate) mod observers;
 pub(crate) mod queue;
 pub(crate) mod recovery;
 pub(crate) mod registry;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use foldhash::fast::RandomState;
 
 use crate::client::context::ClientContext;
+use crate::client::observers::Observers;
 use crate::client::recovery::NodeRecovery;
 use crate::client::renewals::Renewals;
 use crate::node::NodeEvents;
@@ -29,6 +30,7 @@ pub(crate) struct Registry<C> {
     /// The claims that may be on wait lists. At most one for each lock, because other local callers wait in the local
     /// queue.
     pub(crate) waiting: Mutex<HashMap<Key, Weak<C>, RandomState>>,
+    pub(crate) observers: Arc<Observers>,
     /// By namespace.
     recoveries: Mutex<BTreeMap<Arc<str>, Arc<NodeRecovery>>>,
     /// The number of reconnects of all nodes.
@@ -41,6 +43,7 @@ impl<C> Default for Registry<C> {
         Registry {
             held: Renewals::default(),
             waiting: Mutex::default(),
+            observers: Arc::default(),
             recoveries: Mutex::default(),
             reconnects: AtomicU64::new(0),
             numbers: AtomicU64::new(0),
@@ -95,7 +98,13 @@ impl<C: Registered> NodeEvents for Registry<C> {
         waiting.inspect(|active| active.deliver(Event::Notified { node })).is_some()
     }
 
+    fn changed(&self, key: &Key) {
+        self.observers.wake(key);
+    }
+
     fn connected(&self, node: NodeIndex) {
+        // A node reports changes only on the connection that has read the keys.
+        self.observers.wake_all();
         // The waiting claims may have missed a notification.
         let mut waiting: Vec<_> = lock(&self.waiting).values().filter_map(Weak::upgrade).collect();
         // The order of the map is random, but a seeded test must repeat.

@@ -277,6 +277,8 @@ struct ClientConnection {
     is_closed: bool,
     /// The keys of the client's locks.
     watched: BTreeMap<Key, WatchedKey>,
+    /// The elections that the client has read since their last change.
+    followed: BTreeSet<Key>,
 }
 
 /// The key of a held lock.
@@ -295,6 +297,8 @@ enum ClientEvent {
     },
     /// Another client, or an operator, has changed the key of a held lock.
     KeyChanged(Weak<dyn Watcher>),
+    /// The same for an election that the client observes.
+    ElectionChanged(Arc<Call>, Key),
 }
 
 impl ClientEvent {
@@ -306,6 +310,11 @@ impl ClientEvent {
                     node_events.reconnected();
                 }
                 node_events.connected(call.index);
+            }
+            ClientEvent::ElectionChanged(call, key) => {
+                if let Some(node_events) = call.node_events.upgrade() {
+                    node_events.changed(&key);
+                }
             }
             ClientEvent::KeyChanged(watcher) => {
                 if let Some(watcher) = watcher.upgrade() {
@@ -526,6 +535,7 @@ impl MemoryNode {
     pub(crate) fn remove(self: &Arc<Self>, key: &Key) {
         self.change(|state, now, _| {
             state.store.remove(state.clock.at(now), key);
+            state.tell_observers(key, None);
             state.check_watched(key, None, now);
         });
     }
@@ -650,7 +660,26 @@ impl MemoryState {
             );
         }
         self.check_watched(command.key(), Some(client), now);
+        match command {
+            Command::Follow { key } if self.is_like_production => {
+                self.connections[client].followed.insert(key.clone());
+            }
+            Command::Proclaim { .. } | Command::Release { .. } | Command::Remove { .. } => {
+                self.tell_observers(command.key(), Some(client));
+            }
+            _ => {}
+        }
         answer
+    }
+
+    /// Reports a change of an election once, and not to the client that made it, as `CLIENT TRACKING` does.
+    fn tell_observers(&mut self, key: &Key, by: Option<ClientNumber>) {
+        for (client, connection) in self.connections.iter_mut().enumerate() {
+            if connection.followed.remove(key) && by != Some(client) && connection.is_connected {
+                self.events
+                    .push((client, ClientEvent::ElectionChanged(connection.call.clone(), key.clone())));
+            }
+        }
     }
 
     /// Tells the holder of a key if the key is gone, as `CLIENT TRACKING` does. `by` is the client that may have changed it.
@@ -794,6 +823,7 @@ impl ClientConnection {
             is_connected: false,
             is_closed: false,
             watched: BTreeMap::new(),
+            followed: BTreeSet::new(),
         }
     }
 

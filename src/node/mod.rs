@@ -145,6 +145,10 @@ pub(crate) trait NodeEvents: Send + Sync + 'static {
     /// block.
     fn notify(&self, node: NodeIndex, key: &Key) -> bool;
 
+    /// Another client may have changed a key that this client has read with [`Command::Follow`]. Reported once for each read, and only
+    /// by nodes that can detect changes. Called from any thread, and must not block.
+    fn changed(&self, _key: &Key) {}
+
     /// The node was connected. If it was connected before, waiting claims may have missed a notification in between,
     /// and the node may have lost data.
     fn connected(&self, node: NodeIndex);

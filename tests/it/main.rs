@@ -37,6 +37,7 @@ mod memory;
 #[cfg(feature = "metrics")]
 mod monitoring;
 mod mutex_all;
+mod observers;
 mod once;
 mod promotion;
 mod quorum;

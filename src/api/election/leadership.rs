@@ -31,7 +31,10 @@ pub struct Leadership {
 impl Leadership {
     /// Stores the term on the nodes, so that observers find this leader. If the nodes do not confirm it, the leader still leads, and the
     /// publisher repeats it. Fails if the leadership has ended in the meantime.
-    pub(super) async fn begin(state: &Arc<Mutex<CandidateState>>, guard: Guard) -> Result<Self, AcquireError> {
+    pub(super) async fn begin(
+        state: &Arc<Mutex<CandidateState>>,
+        guard: Guard,
+    ) -> Result<Self, AcquireError> {
         let lock_handle = guard.handle().valid_until_lost();
         let publisher = Publisher::start(&lock_handle);
         publisher.publish(None).await;
@@ -39,7 +42,9 @@ impl Leadership {
             return Err(AcquireError::Closed);
         }
         if !lock_handle.is_valid() {
-            return Err(AcquireError::TooLate(Box::new(guard.acquire_report().about(lock_handle.first.key()))));
+            return Err(AcquireError::TooLate(Box::new(
+                guard.acquire_report().about(lock_handle.first.key()),
+            )));
         }
         lock(state).leads(lock_handle.first.now(), lock_handle.token(), lock_handle.clone());
         let ending = Ending { state: state.clone(), publisher: publisher.clone() };

@@ -125,7 +125,8 @@ impl Election {
         self
     }
 
-    /// The pause between two requests of an [observer](Election::observe): a tenth of the lease by default, but at most 1 s.
+    /// How often an [observer](Election::observe) polls: every tenth of the lease by default, but at least once per second. This limits its
+    /// delay where the nodes do not [report changes](Observer::changed).
     pub fn poll_interval(mut self, interval: Duration) -> Self {
         self.timing.poll_interval = Some(interval);
         self
@@ -351,7 +352,10 @@ impl Election {
         let election = self.clone();
         async move {
             let (request, _) = election.check()?;
-            Question::ForceRelease.ask(&request.client, &request.check()?).await
+            let checked = request.check()?;
+            let former = Question::ForceRelease.ask(&request.client, &checked).await;
+            request.client.claims.observers.wake(&checked.key);
+            former
         }
     }
 
@@ -397,7 +401,7 @@ impl Election {
     pub fn observe(&self) -> Result<Observer, SettingsError> {
         let (request, poll_interval) = self.check()?;
         let CheckedLock { key, config, .. } = request.check()?;
-        Ok(Observer::new(request.client.context.clone(), key, config, poll_interval))
+        Ok(Observer::new(&request.client, key, config, poll_interval))
     }
 
     /// The state of this candidate, for example for a health endpoint. Does not ask the nodes. Use the `Election` that campaigns, or a clone of it: another one does

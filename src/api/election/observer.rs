@@ -1,11 +1,13 @@
-//! Observers: they ask the nodes who leads, and report changes.
+//! Observers: they ask the nodes who leads, and report changes. They ask when a node reports a changed key, and poll in between.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::election::name;
+use crate::client::Client;
 use crate::client::context::ClientContext;
+use crate::client::observers::Subscription;
 use crate::clock::sleep_until;
 use crate::error::InspectError;
 use crate::protocol::fencing::token::FencingToken;
@@ -18,6 +20,9 @@ use crate::protocol::wire::{Command, Key, Proclamation, Value};
 
 /// Without a leader, the observer first asks after this pause. Each further pause is twice as long, up to the poll interval.
 const SOONEST: Duration = Duration::from_millis(10);
+
+/// Limits the rate of requests, even if a node reports changes all the time.
+const MIN_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The leader that an [observer](crate::Election::observe) has found. If the leader has died, the observer still shows it until its lease ends.
 #[derive(Clone, PartialEq, Eq)]
@@ -90,10 +95,13 @@ pub struct Observer {
     key: Key,
     config: Arc<LockConfig>,
     poll_interval: Duration,
+    subscription: Subscription,
     /// The last reported state. `None` before the first report.
     told: Option<Option<Leader>>,
     /// When the nodes are asked again.
     look_at: Instant,
+    /// The earliest time for that after a wake-up.
+    not_before: Instant,
     /// The pause after the next question, if no process leads.
     rest: Duration,
     /// When the lease of the last leader ends, if it is not renewed.
@@ -101,20 +109,18 @@ pub struct Observer {
 }
 
 impl Observer {
-    pub(super) fn new(
-        context: Arc<ClientContext>,
-        key: Key,
-        config: Arc<LockConfig>,
-        poll_interval: Duration,
-    ) -> Self {
+    pub(super) fn new(client: &Client, key: Key, config: Arc<LockConfig>, poll_interval: Duration) -> Self {
+        let context = client.context.clone();
         let (now, lease) = (context.clock.now(), config.ttl.as_duration());
         Observer {
             context,
+            subscription: client.claims.observers.subscribe(&key),
             key,
             config,
             poll_interval,
             told: None,
             look_at: now,
+            not_before: now,
             rest: SOONEST,
             // Without answers of a majority, an unknown leader may lead until its lease ends.
             over_at: now + lease,
@@ -123,8 +129,10 @@ impl Observer {
 
     /// Waits for the next change. The first call returns the current state.
     ///
-    /// A change is seen within one [poll interval](crate::Election::poll_interval). If leaders change faster, some are missed. While no majority of the nodes
-    /// answers, the last leader is assumed to lead until its lease ends.
+    /// The nodes report changes, so a new leader is seen within a few round trips. With RESP2, or without the ACL permissions for
+    /// `CLIENT TRACKING`, it takes up to one [poll interval](crate::Election::poll_interval). A hand-over can show as
+    /// [`NoLeader`](LeaderChange::NoLeader) for a moment, and very short terms can be missed. While no majority of the nodes answers, the last
+    /// leader is assumed to lead until its lease ends.
     ///
     /// # Cancel safety
     ///
@@ -132,8 +140,7 @@ impl Observer {
     #[doc(alias = "next")]
     pub async fn changed(&mut self) -> LeaderChange {
         loop {
-            let look_at = self.look_at.min(self.over_at.max(self.context.clock.now()));
-            sleep_until(&*self.context.clock, look_at).await;
+            self.wait_until_due().await;
             let reading = self.look().await;
             let now = self.context.clock.now();
             let seen = match reading {
@@ -163,6 +170,21 @@ impl Observer {
                 return seen.map_or(LeaderChange::NoLeader, LeaderChange::Leader);
             }
         }
+    }
+
+    async fn wait_until_due(&mut self) {
+        let clock = &*self.context.clock;
+        tokio::select! {
+            biased;
+            () = sleep_until(clock, self.look_at.min(self.over_at)) => {}
+            () = self.subscription.changed() => {
+                // Stored, because the caller may drop this future before the nodes have answered.
+                self.look_at = self.not_before;
+                sleep_until(clock, self.look_at).await;
+            }
+        }
+        self.subscription.clear();
+        self.not_before = clock.now() + MIN_INTERVAL;
     }
 
     /// While a published text spreads over the nodes, an older one can be read again. Only a newer one is reported.

@@ -49,7 +49,9 @@ impl Publisher {
         }
         let command = self.command(&text);
         let is_enough = |round: &Round| round.is_complete() || self.is_stored(round);
-        self.active.context.ask_until(&self.active.config, |_| command.clone(), is_enough).await
+        let round = self.active.context.ask_until(&self.active.config, |_| command.clone(), is_enough).await;
+        self.active.wake_observers();
+        round
     }
 
     pub(super) fn is_stored(&self, round: &Round) -> bool {

@@ -259,7 +259,16 @@ impl ActiveClaim {
         {
             lock(&self.claims.waiting).insert(self.key.clone(), Arc::downgrade(self));
         }
+        let is_observed = self.purpose == Purpose::Leadership && matches!(command, Command::Release { .. });
         self.context.nodes[node].submit(command, ReplySender::new(self.clone(), round, node));
+        if is_observed {
+            self.wake_observers();
+        }
+    }
+
+    /// Tells the observers of this client that it has changed the keys of this election.
+    pub(crate) fn wake_observers(&self) {
+        self.claims.observers.wake(&self.key);
     }
 
     /// Updates what other threads see of the claim's state. Returns `true` if waiting callers must check again.

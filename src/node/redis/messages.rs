@@ -114,6 +114,21 @@ impl Notifications {
         (!is_known).then_some(key)
     }
 
+    /// Passes on the keys that an invalidation names, for observers. Does not block.
+    pub(super) fn report_changed_keys(&self, push: &PushInfo) {
+        let (PushKind::Invalidate, Some(Wire::Array(keys))) = (&push.kind, push.data.first()) else { return };
+        let tag = self.tag.as_ref().map(|tag| tag.as_str().as_bytes());
+        for key in keys {
+            let Wire::BulkString(stored) = key else { continue };
+            let name = match tag.and_then(|tag| stored.strip_prefix(tag)) {
+                // A colon follows the tag only in the empty namespace.
+                Some(name) => name.strip_prefix(b":").unwrap_or(name),
+                None => stored,
+            };
+            self.node_events.changed(&Key::from_wire(name));
+        }
+    }
+
     /// Reports a new connection. If it is not the first one (`is_again`), the server may have lost keys in between.
     pub(super) fn connected(&self, is_again: bool) {
         if is_again {
@@ -242,7 +257,21 @@ mod tests {
             false
         }
 
+        fn changed(&self, key: &Key) {
+            lock(&self.0).push(key.clone());
+        }
+
         fn connected(&self, _: NodeIndex) {}
+    }
+
+    #[test]
+    fn changed_keys_are_reported_without_the_hash_tag() {
+        let events = Arc::new(NotifiedKeys::default());
+        let tag = Some(HashTag::new("x"));
+        let notifications = Notifications::new(Waiter("me".into()), 0, events.clone(), tag, "redlock");
+        let stored = ["{x}redlock:a", "{x}redlock#leader:a", "{x}:a", "{x}#leader:a"];
+        notifications.report_changed_keys(&invalidated(names(&stored)));
+        assert_eq!(*lock(&events.0), ["redlock:a", "redlock#leader:a", "a", "#leader:a"].map(key));
     }
 
     #[test]

@@ -293,7 +293,7 @@ fn encode_requests(
 
 impl CommandRequest {
     pub(super) fn new(command: Command, reply: ReplySender) -> Self {
-        let tracks_key = matches!(command, Command::Extend { .. });
+        let tracks_key = matches!(command, Command::Extend { .. } | Command::Follow { .. });
         CommandRequest {
             command,
             reply,
@@ -419,6 +419,7 @@ impl ReplyReader<'_> {
             if let Wire::Push { kind, data } = reply {
                 let message = PushInfo { kind, data };
                 all_changed |= watched.process_message(&message);
+                self.pipeline.notifications.report_changed_keys(&message);
                 self.pipeline.process_notification(&message);
                 continue;
             }
