@@ -19,6 +19,7 @@ mod crowded;
 mod drop;
 mod election;
 mod errors;
+mod examples;
 mod fairness;
 mod faults;
 mod fenced;
