@@ -113,6 +113,7 @@ mod guides {
     struct Readme;
     #[doc = include_str!("../docs/operations.md")]
     struct Operations;
+    #[cfg(feature = "blocking")]
     #[doc = include_str!("../docs/recipes.md")]
     struct Recipes;
 }

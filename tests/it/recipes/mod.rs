@@ -5,7 +5,13 @@
 #[test]
 fn tested_recipes_are_the_displayed_code() {
     let page = crate::tidy::read("docs/recipes.md");
-    for code in [include_str!("pay.rs"), include_str!("export.rs")] {
+    for code in [
+        include_str!("pay.rs"),
+        include_str!("export.rs"),
+        include_str!("import.rs"),
+        include_str!("lead.rs"),
+        include_str!("shard.rs"),
+    ] {
         assert!(page.contains(code), "the page does not display this code:\n{code}");
     }
 }
@@ -41,7 +47,7 @@ mod payment {
 }
 
 mod blocking_work {
-    use redlock_quorum::ValidityError;
+    use redlock_quorum::RunError;
     use redlock_quorum::testing::MemoryNodes;
     use tokio::sync::{mpsc, oneshot};
     use tokio::task::JoinHandle;
@@ -92,6 +98,135 @@ mod blocking_work {
         promptly(redlock.shutdown(Duration::ZERO)).await;
         drop(page);
         assert!(promptly(pages.recv()).await.is_none(), "a page without the lock");
-        assert!(caller.await.expect("no panic").is_err_and(|error| error.is::<ValidityError>()));
+        assert!(
+            caller
+                .await
+                .expect("no panic")
+                .is_err_and(|error| matches!(error.downcast_ref(), Some(RunError::Lost)))
+        );
+    }
+}
+
+#[cfg(feature = "blocking")]
+mod blocking_program {
+    use std::cell::RefCell;
+
+    use redlock_quorum::ValidityError;
+
+    use crate::harness::{Cluster, promptly, until};
+
+    include!("import.rs");
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn import_that_loses_its_lock_reads_no_further_page() {
+        let cluster = Cluster::start(1).await;
+        let (builder, operator) = (cluster.builder(), cluster.redlock().await);
+        let runtime = tokio::runtime::Handle::current();
+        let program = tokio::task::spawn_blocking(move || {
+            let redlock = builder.connect_blocking().expect("the node runs");
+            let pages = RefCell::new(Vec::new());
+            let result = import(&redlock, |page| {
+                pages.borrow_mut().push(page);
+                if page == 1 {
+                    runtime.block_on(operator.mutex("import").force_release()).expect("the node runs");
+                    // Another caller of this client gets its turn only after the guard has become invalid.
+                    let is_free = async || redlock.mutex("import").try_acquire().expect("answered").is_some();
+                    runtime.block_on(until("the loss", is_free));
+                }
+            });
+            (pages.into_inner(), result.is_err_and(|error| error.is::<ValidityError>()))
+        });
+        assert_eq!(promptly(program).await.expect("no panic"), (vec![0, 1], true));
+    }
+}
+
+mod leader {
+    use std::cell::RefCell;
+
+    use redlock_quorum::testing::{MemoryNodes, Partition};
+    use tokio::time::{Instant, sleep};
+
+    include!("lead.rs");
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    thread_local! {
+        static TERMS: RefCell<Vec<FencingToken>> = const { RefCell::new(Vec::new()) };
+    }
+
+    async fn schedule(term: FencingToken) -> Result<(), String> {
+        TERMS.with_borrow_mut(|terms| terms.push(term));
+        Err("the database is down".to_owned())
+    }
+
+    /// The terms in which work was done during the next minute.
+    async fn terms() -> Vec<FencingToken> {
+        TERMS.take();
+        sleep(MINUTE).await;
+        let mut terms = TERMS.take();
+        terms.dedup();
+        terms
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_outlasts_errors_and_a_partition_and_ends_at_the_shutdown() {
+        let nodes = MemoryNodes::new(3);
+        let start = |redlock: Redlock| tokio::spawn(async move { lead(&redlock).await });
+        let (leader, follower) = (nodes.redlock(), nodes.redlock());
+        let leading = start(leader.clone());
+        let [first] = terms().await[..] else { panic!("an error has ended the term") };
+
+        nodes.partition(&leader, 0..3, Partition::CommandsLost);
+        sleep(Duration::from_secs(7)).await;
+        assert_eq!(terms().await, [], "work without the lease");
+        nodes.reconnect(&leader);
+        assert!(matches!(terms().await[..], [second] if second > first));
+
+        let following = start(follower.clone());
+        sleep(Duration::from_millis(10)).await;
+        let begin = Instant::now();
+        for (redlock, task) in [(follower, following), (leader, leading)] {
+            assert_eq!(redlock.shutdown(MINUTE).await, [""; 0]);
+            task.await.expect("no panic").expect("a shutdown is no error");
+        }
+        assert_eq!(begin.elapsed(), Duration::ZERO);
+        nodes.assert_nothing_left();
+    }
+}
+
+mod sharding {
+    use redlock_quorum::testing::MemoryNodes;
+
+    include!("shard.rs");
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_agree_on_the_group_even_while_one_is_down() {
+        let groups = [3, 3, 3].map(MemoryNodes::new);
+        let connect = || groups.each_ref().map(MemoryNodes::redlock);
+        let (ours, theirs) = (connect(), connect());
+        let names: Vec<_> = (0..300).map(|number| format!("cart/{number}")).collect();
+        let guards = futures::future::try_join_all(names.iter().map(|name| mutex(&ours, name).acquire()));
+        let _guards = guards.await.expect("free");
+        assert!(groups.iter().all(|group| (80..120).contains(&group.keys(0).len())), "not balanced");
+
+        let unreachable = groups[0].keys(0);
+        (0..3).for_each(|node| groups[0].stop(node));
+        for name in names {
+            match mutex(&theirs, &name).try_acquire().await {
+                Ok(guard) => assert!(guard.is_none(), "{name} has two holders"),
+                Err(error) => assert!(unreachable.contains(&format!("redlock:{name}")), "{error}"),
+            }
+        }
+    }
+
+    /// Another hash would move the locks of users who copy the recipe again.
+    #[tokio::test(start_paused = true)]
+    async fn group_follows_the_published_values_of_fnv_1a() {
+        let groups = [1; 7].map(MemoryNodes::new);
+        let clients = groups.each_ref().map(MemoryNodes::redlock);
+        for (name, hash) in [("a", 0xe40c_292c_usize), ("foobar", 0xbf9c_f968)] {
+            let _guard = mutex(&clients, name).acquire().await.expect("free");
+            assert_eq!(groups[hash % 7].keys(0), [format!("redlock:{name}")]);
+        }
     }
 }
