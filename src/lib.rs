@@ -24,6 +24,7 @@
 //! | elect one leader among several processes | [`Redlock::election`] |
 //! | write one function for any kind of lock | [`AnyLock`] |
 //! | lock in synchronous code | the module `blocking` (feature `blocking`) |
+//! | see what is locked, and by whom | [`Redlock::locks`] |
 //! | measure how long callers wait for locks | [`Mutex::group`] (feature `metrics`) |
 //! | test without a server | [`testing::MemoryNodes`] |
 //! | find bugs with random pauses, crashes and partitions | `testing::Exploration` (feature `simulation`) |
@@ -87,6 +88,7 @@ pub use api::lock::fenced::{FencedGuard, FencedMutex};
 pub use api::lock::guard::Guard;
 pub use api::lock::handle::LockHandle;
 pub use api::lock::inspect::Inspection;
+pub use api::lock::list::{ListedLock, LockList};
 pub use api::lock::mutex::Mutex;
 pub use api::lock::run::Finished;
 pub use api::lock::semaphore::Semaphore;

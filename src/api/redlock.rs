@@ -11,13 +11,14 @@ use uuid::Uuid;
 use crate::api::diagnose::{Diagnosis, Finding};
 use crate::api::election::Election;
 use crate::api::lock::fenced::FencedMutex;
+use crate::api::lock::list::{LockList, list};
 use crate::api::lock::mutex::Mutex;
 use crate::api::lock::semaphore::Semaphore;
 use crate::api::lock::set::MutexAll;
 use crate::api::once::OnceJob;
 use crate::client::request::LockRequest;
 use crate::client::{Client, recovery};
-use crate::error::BootstrapError;
+use crate::error::{BootstrapError, InspectError};
 use crate::node::Facts;
 use crate::node::memory::MemoryClient;
 use crate::protocol::report::Report;
@@ -192,6 +193,45 @@ impl Redlock {
         } else {
             Ok(report)
         }
+    }
+
+    /// Lists up to `limit` locks of this namespace whose names begin with `prefix`, and their holders. Permits, leaders and running jobs
+    /// are locks, too. Changes nothing. The Redis user needs the ACL permission `+scan`.
+    ///
+    /// A [complete](LockList::is_complete) list has each lock whose keys stay on the same majority during the call. It is not a snapshot, so
+    /// **never conclude from it that a lock is free.**
+    ///
+    /// This takes one round trip for each 1 000 keys of the whole database, even with a prefix, so do not use it in health checks.
+    ///
+    /// # Errors
+    ///
+    /// [`NoQuorum`](InspectError::NoQuorum) unless a majority of the nodes can vote, replies within 2 s, and finishes its scan within 60 s. A
+    /// [node timeout](crate::RedlockBuilder::node_timeout) above 2 s extends both times in proportion.
+    /// [`Settings`](InspectError::Settings) if `limit` is 0, or if both the namespace and `prefix` are empty.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let redlock = redlock_quorum::testing::MemoryNodes::new(3).redlock();
+    /// let _guard = redlock.mutex("invoices/42").acquire().await?;
+    /// for lock in redlock.locks("invoices/", 100).await?.locks() {
+    ///     println!("{}: {}", lock.name().escape_ascii(), lock.inspection());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias("list", "scan"))]
+    pub fn locks<P: AsRef<[u8]>>(
+        &self,
+        prefix: P,
+        limit: usize,
+    ) -> impl Future<Output = Result<LockList, InspectError>> + Send + use<P> {
+        let (redlock, prefix) = (self.clone(), prefix.as_ref().to_vec());
+        async move { list(&redlock.client, &redlock.namespace, &prefix, limit).await }
     }
 
     /// Shows the state of each node and how to fix problems. Tests whether each node accepts the commands of a lock now, for example whether it has enough

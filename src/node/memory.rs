@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::{Listener, Node, NodeEvents, ReplySender, Watcher};
+use super::{Listener, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
 use crate::clock::{Clock, RuntimeClock, sleep_until};
 use crate::entropy::{Entropy, SeededEntropy};
 use crate::protocol::fencing::marker::{Process, VoteCheck};
@@ -207,6 +207,10 @@ impl Node for MemoryConnection {
 
     fn unwatch(&self, key: &Key, watcher: &Weak<dyn Watcher>) {
         self.node.unwatch(self.client, key, watcher);
+    }
+
+    fn scan(&self, prefix: &Key, _limit: usize) -> ScanFuture {
+        Box::pin(std::future::ready(self.node.scan(self.client, prefix)))
     }
 }
 
@@ -441,6 +445,20 @@ impl MemoryNode {
         self.change(|state, now, heard| {
             state.send(client, PendingCommand { command, reply, since: now }, now, heard);
         });
+    }
+
+    fn scan(&self, client: ClientNumber, prefix: &Key) -> Result<BTreeSet<Vec<u8>>, Unknown> {
+        let (state, now) = (lock(&self.state), self.clock.now());
+        let ClientConnection { is_connected, voters, call, .. } = &state.connections[client];
+        if !is_connected || voters.as_ref().is_some_and(|voters| now < voters.borrow().votes_from(call.index))
+        {
+            return Err(Unknown::ConnectionLost);
+        }
+        let keys = state.store.keys(state.clock.at(now));
+        Ok(keys
+            .filter_map(|(key, _)| key.as_bytes().strip_prefix(prefix.as_bytes()))
+            .map(Vec::from)
+            .collect())
     }
 
     /// Makes the node refuse connections. It keeps its data.

@@ -1,5 +1,6 @@
 //! The trait [`Node`]: one independent server, or an in-memory replacement, to which clients submit commands.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -36,6 +37,12 @@ pub(crate) trait Node: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
+    /// Finds the string keys that begin with `prefix`, and returns them without it. May stop when it has more than `limit`. Has no
+    /// timeout.
+    ///
+    /// Only call this after the node has answered with a vote. Fails if the node may have lost data since then.
+    fn scan(&self, prefix: &Key, limit: usize) -> ScanFuture;
+
     /// Returns whether the node must reconnect, only because the confirmation of its master has expired. A call should wait for
     /// [`connected`](Self::connected) before its first round. Never blocks.
     fn is_reconnecting(&self) -> bool {
@@ -55,6 +62,8 @@ pub(crate) trait Node: Send + Sync + 'static {
 }
 
 pub(crate) type ConnectedFuture = Pin<Box<dyn Future<Output = bool> + Send>>;
+
+pub(crate) type ScanFuture = Pin<Box<dyn Future<Output = Result<BTreeSet<Vec<u8>>, Unknown>> + Send>>;
 
 /// Sends nothing before it is polled.
 pub(crate) type FactsFuture = Pin<Box<dyn Future<Output = Option<Facts>> + Send>>;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ConnectedFuture, FactsFuture, Node, ReplySender};
+use super::{ConnectedFuture, FactsFuture, Node, ReplySender, ScanFuture};
 use crate::protocol::wire::{Answer, Command, Key, Refusal, Unknown};
 
 /// Refuses all commands that could change the data of the node.
@@ -22,6 +22,10 @@ impl Node for ReadOnlyNode {
 
     fn facts(&self, unused: &Key) -> FactsFuture {
         self.0.facts(unused)
+    }
+
+    fn scan(&self, prefix: &Key, limit: usize) -> ScanFuture {
+        self.0.scan(prefix, limit)
     }
 
     fn is_reconnecting(&self) -> bool {

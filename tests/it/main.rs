@@ -30,6 +30,7 @@ mod hold;
 mod launcher;
 mod like_production;
 mod limits;
+mod list;
 mod log;
 mod login;
 mod maintenance;

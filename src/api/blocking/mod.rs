@@ -46,9 +46,10 @@ pub use self::once::OnceJob;
 use self::thread::BackgroundThread;
 use crate::api::builder::RedlockBuilder;
 use crate::api::diagnose::Diagnosis;
+use crate::api::lock::list::LockList;
 use crate::api::redlock;
 use crate::config::node::Nodes;
-use crate::error::{BootstrapError, ConnectError};
+use crate::error::{BootstrapError, ConnectError, InspectError};
 use crate::protocol::report::Report;
 
 /// A client for synchronous code: see the [module](self). Cheap to clone; all clones share their connections.
@@ -123,6 +124,15 @@ impl Redlock {
     /// See [`BootstrapError`].
     pub fn reconfigure(&self) -> Result<Report, BootstrapError> {
         self.thread.run(self.client.reconfigure())
+    }
+
+    /// Lists up to `limit` locks whose names begin with `prefix`. See [`Redlock::locks`](crate::Redlock::locks).
+    ///
+    /// # Errors
+    ///
+    /// See [`InspectError`].
+    pub fn locks(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Result<LockList, InspectError> {
+        self.thread.run(self.client.locks(Vec::from(prefix.as_ref()), limit))
     }
 
     /// Shows the state of each node and how to fix problems. See [`Redlock::diagnose`](crate::Redlock::diagnose).

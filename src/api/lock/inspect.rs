@@ -74,7 +74,7 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    fn of(key: &Key, round: &Round, config: &LockConfig) -> Result<Self, InspectError> {
+    pub(super) fn of(key: &Key, round: &Round, config: &LockConfig) -> Result<Self, InspectError> {
         let report = round.report(config);
         match HolderStatus::of(round, config.quorum) {
             HolderStatus::Held { value, free_in } => {

@@ -5,6 +5,7 @@
 //! | `handle.rs`, `guard.rs` | a held lock |
 //! | `run.rs` | runs work under a guard, and decides how the hold ended |
 //! | `inspect.rs` | asks the nodes who holds a lock, or deletes it |
+//! | `list.rs` | finds the locks of a namespace |
 //! | `kind.rs` | what each kind must supply |
 //! | `mutex.rs`, `fenced.rs`, `set.rs`, `semaphore.rs` | the kinds |
 //! | `any.rs` | one type for all kinds |
@@ -15,6 +16,7 @@ pub(crate) mod guard;
 pub(crate) mod handle;
 pub(crate) mod inspect;
 pub(crate) mod kind;
+pub(crate) mod list;
 pub(crate) mod mutex;
 pub(crate) mod run;
 pub(crate) mod semaphore;

@@ -99,7 +99,7 @@ impl JobOptions {
                 match job.inspect().await {
                     Ok(status) if status.is_done() => warn(format_args!(
                         "not run, because the job is {status}{or_started}. To run it again: redlock release {}",
-                        shell_word(status.lock_name())
+                        shell_word(status.lock_name().as_bytes())
                     )),
                     // The next period has just begun, or the servers do not answer.
                     _ => warn("not run, because the job is done"),

@@ -4,6 +4,7 @@ mod child;
 mod connect;
 mod init;
 mod jobs;
+mod list;
 mod messages;
 #[path = "../../config/names.rs"]
 mod names;
@@ -16,6 +17,7 @@ mod watchdog;
 
 use std::cell::Cell;
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -58,6 +60,10 @@ Examples:
 
   # three exports run at the same time, on all machines together
   redlock run exports --at-most 3 -- ./export
+
+  # find a stuck lock, and delete it
+  redlock list
+  redlock release invoices/42
 
 Write your Redis server to /etc/redlock.toml, on every machine the same:
 
@@ -107,11 +113,23 @@ enum Verb {
         #[command(flatten)]
         program: ProgramOptions,
     },
+    /// Show which locks are held, and by whom
+    #[command(after_help = LIST_HELP)]
+    List {
+        /// Show only names that begin with this string
+        prefix: Option<OsString>,
+        /// Show at most N locks
+        #[arg(long, value_name = "N", default_value_t = 1_000)]
+        limit: usize,
+        /// Print JSON, for other programs
+        #[arg(long)]
+        json: bool,
+    },
     /// Show the state of the servers, the holder of a lock, or since when a job is done
     Status {
         /// The name of the lock. For a job: once:NAME:SLOT. Without a name, exits with 1 if too few servers can vote, or if Sentinels
         /// belong to separate groups
-        name: Option<String>,
+        name: Option<OsString>,
         /// Show the holders of a lock that was taken with --at-most N
         #[arg(long, value_name = "N", requires = "name")]
         at_most: Option<usize>,
@@ -121,8 +139,8 @@ enum Verb {
     },
     /// Delete a lock, even if a client holds it. A job that is done can then run again
     Release {
-        /// The name of the lock. For a job: once:NAME:SLOT
-        name: String,
+        /// The name of the lock. For a job: once:NAME:SLOT. 'redlock list' shows the held locks
+        name: OsString,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -188,6 +206,12 @@ The program:
   can read from the terminal, unless this command runs in the background
 When it ends, the processes that it has started are killed. Daemons continue.";
 
+const LIST_HELP: &str = "\
+'redlock status NAME' shows the details of a lock, and 'redlock release NAME' deletes it.
+A lock with 'no majority seen' can still be held: its other keys may be on a server that is down.
+The list is not a snapshot. It can miss a lock that begins or ends meanwhile.
+The Redis user needs the ACL permission +scan. Exits with 125 if too few servers answer.";
+
 fn main() -> ExitCode {
     if let Some(code) = watchdog::run().or_else(terminal::run) {
         return code;
@@ -228,7 +252,7 @@ impl<E: std::error::Error> From<E> for CommandError {
 
 async fn execute(options: Options) -> Result<ExitCode, CommandError> {
     let mut builder = options.connection.builder()?;
-    if matches!(options.verb, Verb::Status { .. }) {
+    if matches!(options.verb, Verb::Status { .. } | Verb::List { .. }) {
         builder = builder.read_only();
     }
     // Without a name, `status` shows the findings itself.
@@ -302,8 +326,12 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
                 Err(error) => options.verb.stopped_or_failed(error).await,
             }
         }
+        Verb::List { prefix, limit, json } => {
+            list::list(&redlock, prefix.as_deref().unwrap_or_default().as_bytes(), *limit, *json).await
+        }
         Verb::Status { name: Some(name), at_most: Some(permits), json } => {
-            permits::status(&redlock.semaphore(name, *permits), name, *json).await
+            permits::status(&redlock.semaphore(name.as_bytes(), *permits), &name.to_string_lossy(), *json)
+                .await
         }
         Verb::Status { name: None, json, .. } => {
             let diagnosis = redlock.diagnose().await;
@@ -316,12 +344,12 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Verb::Status { name: Some(name), json, .. } => {
-            let (state, status) = match job_of(&redlock, name) {
+            let (state, status) = match name.to_str().and_then(|name| job_of(&redlock, name)) {
                 Some(job) => {
                     let status = job.inspect().await?;
                     (status.lock().clone(), Some(status))
                 }
-                None => (redlock.mutex(name).inspect().await?, None),
+                None => (redlock.mutex(name.as_bytes()).inspect().await?, None),
             };
             match (json, status) {
                 (true, status) => print(state_as_json(&state, status.as_ref())),

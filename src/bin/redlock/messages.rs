@@ -43,11 +43,25 @@ pub(crate) fn print(text: impl Display) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Quotes a name so that it can be copied into a shell.
-pub(crate) fn shell_word(name: &str) -> String {
+/// Quotes a name so that it can be copied into a shell. Bytes that a terminal cannot show become `$'\xff'`, as in bash.
+pub(crate) fn shell_word(name: &[u8]) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "_-.,:/%@+=".contains(letter);
-    let name = printable(name);
-    if name.chars().all(is_plain) { name } else { format!("'{}'", name.replace('\'', "'\\''")) }
+    match std::str::from_utf8(name).ok().filter(|name| name.chars().all(is_visible)) {
+        Some(name) if name.chars().all(is_plain) => name.to_owned(),
+        Some(name) => format!("'{}'", name.replace('\'', "'\\''")),
+        None => {
+            let escaped = name.iter().map(|byte| match char::from(*byte) {
+                letter @ ('\'' | '\\') => format!("\\{letter}"),
+                letter @ ' '..='~' => letter.to_string(),
+                _ => format!("\\x{byte:02x}"),
+            });
+            format!("$'{}'", escaped.collect::<String>())
+        }
+    }
+}
+
+fn is_visible(character: char) -> bool {
+    "\"'\\".contains(character) || character.escape_debug().len() == 1
 }
 
 /// Shortens a name that people or programs have chosen, and escapes characters that could control the terminal.

@@ -1,6 +1,8 @@
 //! What operators change on the servers, after a question.
 
+use std::ffi::OsStr;
 use std::io::{BufRead, IsTerminal, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 use redlock_quorum::Redlock;
@@ -9,8 +11,9 @@ use crate::CommandError;
 use crate::jobs::job_of;
 use crate::messages::{print, printable};
 
-pub(crate) async fn release(redlock: &Redlock, name: &str, yes: bool) -> Result<ExitCode, CommandError> {
-    let (mutex, job, shown) = (redlock.mutex(name), job_of(redlock, name), printable(name));
+pub(crate) async fn release(redlock: &Redlock, name: &OsStr, yes: bool) -> Result<ExitCode, CommandError> {
+    let (mutex, shown) = (redlock.mutex(name.as_bytes()), printable(&name.to_string_lossy()));
+    let job = name.to_str().and_then(|name| job_of(redlock, name));
     let found = mutex.inspect().await?;
     let is_done = match &job {
         Some(job) => {

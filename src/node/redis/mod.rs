@@ -12,6 +12,7 @@
 //! | `pipeline.rs` | writes the commands, many at once, and matches the replies to them |
 //! | `mailbox.rs` | passes requests from any thread to the task |
 //! | `state.rs` | whether the node is connected |
+//! | `scan.rs` | finds the keys with a prefix |
 //! | `owners.rs` | gives each server one vote, even if several nodes lead to it |
 //! | `task.rs` | the task of a node: connects, sends commands, receives replies, and connects again |
 
@@ -33,7 +34,7 @@ use self::state::Peer;
 use self::task::NodeTask;
 use self::topology::{cluster, discovery};
 use crate::clock::{Clock, sleep_until};
-use crate::node::{ConnectedFuture, Facts, FactsFuture, Node, NodeEvents, ReplySender, Watcher};
+use crate::node::{ConnectedFuture, Facts, FactsFuture, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
 use crate::protocol::session::Session;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, HashTag, Key, NodeIndex, Unknown, Value, Waiter};
@@ -47,6 +48,7 @@ mod mailbox;
 mod messages;
 mod owners;
 mod pipeline;
+mod scan;
 mod state;
 mod task;
 mod timeouts;
@@ -203,6 +205,19 @@ impl Node for RedisNode {
                     separate_groups: discovery::separate_groups(&target, patience).await,
                 },
             })
+        })
+    }
+
+    fn scan(&self, prefix: &Key, limit: usize) -> ScanFuture {
+        let (target, mailbox, prefix) = (self.target.clone(), self.mailbox.clone(), self.stored(prefix));
+        let mut state = self.state.clone();
+        let is_connected = matches!(*state.borrow_and_update(), ConnectionState::Up(_));
+        let can_vote = is_connected && self.clock.now() >= self.voters.borrow().votes_from(self.index);
+        Box::pin(async move {
+            if !can_vote {
+                return Err(Unknown::ConnectionLost);
+            }
+            scan::scan(&mailbox, &target, &state, &prefix, limit).await
         })
     }
 

@@ -1,0 +1,66 @@
+//! Finds the keys with a prefix. Asks for one page at a time on the connection of the locks, so that renewals pass between the pages.
+
+use std::collections::BTreeSet;
+
+use redis::Value as Wire;
+use tokio::sync::{oneshot, watch};
+
+use super::address::target::Target;
+use super::codec::refusal;
+use super::mailbox::Mailbox;
+use super::pipeline::NodeRequest;
+use super::state::ConnectionState;
+use crate::protocol::wire::{Key, Refusal, Unknown};
+
+/// How many keys of the database the server looks at for one page.
+const PAGE: usize = 1_000;
+
+/// See [`Node::scan`](crate::node::Node::scan). Fails if `state` changes: a cursor is only valid for one server process.
+pub(super) async fn scan(
+    mailbox: &Mailbox,
+    target: &Target,
+    state: &watch::Receiver<ConnectionState>,
+    prefix: &Key,
+    limit: usize,
+) -> Result<BTreeSet<Vec<u8>>, Unknown> {
+    let (pattern, mut cursor, mut endings) = (pattern(prefix.as_bytes()), b"0".to_vec(), BTreeSet::new());
+    loop {
+        let mut question = redis::cmd("SCAN");
+        question.arg(&cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(PAGE).arg("TYPE").arg("string");
+        let (sender, reply) = oneshot::channel();
+        mailbox.submit(NodeRequest::Question(question, sender));
+        let reply = reply.await.ok().filter(|_| state.has_changed().is_ok_and(|has_changed| !has_changed));
+        let (next, keys) = page(reply.ok_or(Unknown::ConnectionLost)?, target)?;
+        for key in keys {
+            let Wire::BulkString(key) = key else { return Err(Unknown::UnexpectedReply) };
+            endings.insert(key.strip_prefix(prefix.as_bytes()).ok_or(Unknown::UnexpectedReply)?.to_vec());
+        }
+        if next == b"0" || endings.len() > limit {
+            return Ok(endings);
+        }
+        cursor = next;
+    }
+}
+
+fn pattern(prefix: &[u8]) -> Vec<u8> {
+    let escaped =
+        prefix.iter().flat_map(|byte| br"*?[\".contains(byte).then_some(b'\\').into_iter().chain([*byte]));
+    escaped.chain([b'*']).collect()
+}
+
+/// Returns the next cursor, and the keys.
+fn page(reply: Wire, target: &Target) -> Result<(Vec<u8>, Vec<Wire>), Unknown> {
+    match reply {
+        Wire::ServerError(error) => {
+            Err(Unknown::Refused(match refusal(&error, |text| target.printable(text)) {
+                Refusal::NoPermission(_) => Refusal::NoPermission(Some("listing locks needs +scan".into())),
+                other => other,
+            }))
+        }
+        Wire::Array(parts) => match <[Wire; 2]>::try_from(parts) {
+            Ok([Wire::BulkString(cursor), Wire::Array(keys)]) => Ok((cursor, keys)),
+            _ => Err(Unknown::UnexpectedReply),
+        },
+        _ => Err(Unknown::UnexpectedReply),
+    }
+}
