@@ -64,7 +64,7 @@ impl RedlockBuilder {
     /// | `REDLOCK_BACKOFF` | the longest pause, or the shortest and the longest one, such as `20ms..1s` |
     /// | `REDLOCK_RESTART_PROTECTION` | `standard` or `strict` |
     /// | `REDLOCK_FENCING_AFTER_DATA_LOSS` | `wait_for_all`, `trust_the_clock` or `wait_for_an_operator` |
-    /// | `REDLOCK_ALLOW_EVICTION` | `true` or `false` |
+    /// | `REDLOCK_ALLOW_EVICTION`, `REDLOCK_OWN_THREAD` | `true` or `false` |
     ///
     /// The error or a warning names a variable that is probably wrong: see [`findings`](RedlockBuilder::findings).
     ///
@@ -250,6 +250,33 @@ impl RedlockBuilder {
         self
     }
 
+    /// Keeps the connections and renews the locks on a thread of this client, instead of the caller's runtime. Off by default.
+    ///
+    /// Use it if CPU-heavy or blocking work can stall your runtime for seconds, or if the client must outlive its runtime, as a `static`
+    /// client in `#[tokio::test]`s does. Each command then passes between two threads, which costs throughput. And **a service that hangs
+    /// keeps its locks**: limit this with [`hold_at_most`](crate::Mutex::hold_at_most).
+    ///
+    /// Calls still need a tokio runtime, except [`connect_lazy`](RedlockBuilder::connect_lazy). A dropped guard releases its lock even if
+    /// the program ends right afterwards: the caller's runtime waits for the release when it shuts down, for at most the node timeout.
+    /// Outside of a runtime, the drop itself waits.
+    ///
+    /// The thread ends after the client, its locks and its guards are dropped. A [`credentials`](crate::NodeConfig::credentials) callback
+    /// runs on it, and must not block. The setting has no effect on blocking clients, which always have a thread, and on
+    /// [`MemoryNodes`](crate::testing::MemoryNodes), which follow the clock of the test.
+    ///
+    /// ```no_run
+    /// use std::sync::LazyLock;
+    /// use redlock_quorum::Redlock;
+    ///
+    /// static REDLOCK: LazyLock<Redlock> = LazyLock::new(|| {
+    ///     Redlock::builder().nodes("redis://127.0.0.1").own_thread(true).connect_lazy().expect("a valid address")
+    /// });
+    /// ```
+    pub fn own_thread(mut self, own_thread: bool) -> Self {
+        self.config.has_own_thread = own_thread;
+        self
+    }
+
     /// Possible mistakes: a misspelled variable, a missing address, a `REDLOCK_NAMESPACE` that is set but empty, or a `ttl` above `max_ttl`.
     ///
     /// [`connect`](RedlockBuilder::connect) logs them as warnings, and [`diagnose`](crate::Redlock::diagnose) shows them.
@@ -284,6 +311,7 @@ impl fmt::Debug for RedlockBuilder {
             .field("fencing_after_data_loss", &self.config.fencing_after_data_loss)
             .field("allow_eviction", &self.config.allows_eviction)
             .field("read_only", &self.config.is_read_only)
+            .field("own_thread", &self.config.has_own_thread)
             .field("password_files", &self.config.password_files)
             .finish()
     }

@@ -12,6 +12,7 @@ use crate::api::redlock::Redlock;
 use crate::client::active_claim::ActiveClaims;
 use crate::client::context::ClientContext;
 use crate::client::first_connections::FirstConnections;
+use crate::client::thread::BackgroundThread;
 use crate::client::{Client, ClientSettings};
 use crate::clock::SystemClock;
 use crate::config::client::ClientConfig;
@@ -74,8 +75,14 @@ impl RedlockBuilder {
     /// # Cancel safety
     ///
     /// Cancel safe.
+    ///
+    /// # Panics
+    ///
+    /// With [`own_thread`](RedlockBuilder::own_thread), if the system cannot start a thread.
     pub async fn connect(self) -> Result<Redlock, ConnectError> {
         let (redlock, connections) = self.start()?;
+        // Even with its own thread, the client waits with the timers of the caller.
+        runtime()?;
         connections.majority().await?;
         Ok(redlock)
     }
@@ -86,6 +93,10 @@ impl RedlockBuilder {
     /// # Errors
     ///
     /// [`ConnectError::Settings`] or [`ConnectError::NoRuntime`].
+    ///
+    /// # Panics
+    ///
+    /// With [`own_thread`](RedlockBuilder::own_thread), if the system cannot start a thread.
     pub fn connect_lazy(self) -> Result<Redlock, ConnectError> {
         Ok(self.start()?.0)
     }
@@ -150,11 +161,18 @@ impl RedlockBuilder {
                     is_read_only: self.config.is_read_only,
                     voters: voters.clone(),
                 };
-                let (nodes, states) = start_all(&runtime()?, targets, timeouts, &client);
+                let own_thread = self.config.has_own_thread.then(|| Arc::new(BackgroundThread::start()));
+                let runtime =
+                    own_thread.as_ref().map_or_else(runtime, |thread| Ok(thread.runtime.clone()))?;
+                let (nodes, states) = start_all(&runtime, targets, timeouts, &client);
+                if let Some(thread) = own_thread.clone() {
+                    runtime.spawn(keep_until_nodes_end(thread, states.clone()));
+                }
                 let voting = Some((voters.clone(), clock.clone()));
                 let reached =
                     FirstConnections { states, names, patience, grace: timeouts.node, voters: voting };
-                let context = ClientContext::new(runtime()?, nodes.into(), clock, entropy, voters);
+                let context = ClientContext::new(runtime, nodes.into(), clock, entropy, voters);
+                let context = ClientContext { own_thread, ..context };
                 Ok((self.open(context, claims, config, holder, None), reached))
             }
         }
@@ -204,6 +222,14 @@ fn start_all(
         RedisNode::start(runtime, target, timeouts, index, client.clone())
     };
     targets.into_iter().enumerate().map(start).unzip()
+}
+
+/// The task of a node outlives its client while it repeats releases, so the thread must do so, too.
+async fn keep_until_nodes_end(thread: Arc<BackgroundThread>, states: Vec<watch::Receiver<ConnectionState>>) {
+    for mut state in states {
+        while state.changed().await.is_ok() {}
+    }
+    drop(thread);
 }
 
 fn warn_of_nodes(targets: &[Target]) {

@@ -29,7 +29,8 @@ use crate::protocol::wire::{Answer, Command, Key};
 
 /// A client of one Redis server, or of several independent ones. Cheap to clone; all clones share their connections.
 ///
-/// A client stops with the tokio runtime in which it was created. If you have several runtimes, create a client in each, also in each `#[tokio::test]`.
+/// A client stops with the tokio runtime in which it was created, and each `#[tokio::test]` has its own. If you have several runtimes, create a
+/// client in each, or set [`own_thread`](crate::RedlockBuilder::own_thread).
 ///
 /// ```no_run
 /// use redlock_quorum::Redlock;

@@ -13,7 +13,6 @@ use crate::error::{AcquireError, Held};
 use crate::monitoring::AcquireTimer;
 use crate::protocol::claim::Claim;
 use crate::protocol::claim::retry::AcquireDeadline;
-use crate::protocol::event::Event;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::Key;
 
@@ -173,7 +172,7 @@ impl LockRequest {
         }
         // `shutdown` marks the client as closed before it lists the held locks. It may have missed this lock, so release it.
         if client.is_closed() {
-            active.handle(Event::Abandon);
+            active.abandon();
             return Err(AcquireError::Closed);
         }
         if let Some(yielded_for) = yield_time {

@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
 use crate::client::shutdown::ShutdownSignal;
+use crate::client::thread::BackgroundThread;
 use crate::clock::{Clock, sleep_until};
 use crate::entropy::Entropy;
 use crate::node::memory::Host;
@@ -30,6 +31,8 @@ pub(crate) struct ClientContext {
     pub(crate) voters: Arc<watch::Sender<Voters>>,
     /// Runs all tasks of the client.
     pub(crate) runtime: Handle,
+    /// The thread of `runtime`, if the client has its [own](crate::RedlockBuilder::own_thread).
+    pub(crate) own_thread: Option<Arc<BackgroundThread>>,
     /// Its receivers notice when neither the client nor one of its locks is left.
     pub(crate) alive: watch::Sender<()>,
     pub(crate) shutdown: Arc<ShutdownSignal>,
@@ -46,7 +49,17 @@ impl ClientContext {
         voters: Arc<watch::Sender<Voters>>,
     ) -> Self {
         let (alive, shutdown) = Default::default();
-        ClientContext { nodes, clock, entropy, voters, runtime, alive, shutdown, host: None }
+        ClientContext {
+            nodes,
+            clock,
+            entropy,
+            voters,
+            runtime,
+            alive,
+            shutdown,
+            own_thread: None,
+            host: None,
+        }
     }
 
     /// Notifies the next waiting client, if the lock is free.

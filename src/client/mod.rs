@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `shutdown.rs` | the signal that a shutdown has begun |
 //! | `observers.rs` | wakes the observers of elections |
+//! | `thread.rs` | a thread with its own runtime, for clients that do not use the caller's |
 //! | `context.rs` | the nodes, the clock and random numbers. Asks all nodes a question |
 //! | `first_connections.rs` | what `connect` waits for |
 //! | `script_check.rs` | finds out whether the nodes run the scripts of a lock |
@@ -47,6 +48,7 @@ pub(crate) mod renewals;
 pub(crate) mod request;
 pub(crate) mod script_check;
 pub(crate) mod shutdown;
+pub(crate) mod thread;
 mod yielding;
 
 /// What all locks of one client share.

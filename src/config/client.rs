@@ -22,6 +22,7 @@ pub(crate) struct ClientConfig {
     pub(crate) fencing_after_data_loss: FencingAfterDataLoss,
     pub(crate) allows_eviction: bool,
     pub(crate) is_read_only: bool,
+    pub(crate) has_own_thread: bool,
     pub(crate) password_files: PasswordFiles,
     /// The addresses come from this variable.
     pub(crate) nodes_variable: Option<&'static str>,
@@ -58,6 +59,7 @@ impl Default for ClientConfig {
             fencing_after_data_loss: FencingAfterDataLoss::default(),
             allows_eviction: false,
             is_read_only: false,
+            has_own_thread: false,
             password_files: PasswordFiles::default(),
             nodes_variable: None,
             environment_warnings: Vec::new(),
@@ -110,6 +112,7 @@ impl ClientConfig {
             "restart_protection" => self.restart_protection = value.restart_protection()?,
             "fencing_after_data_loss" => self.fencing_after_data_loss = value.fencing_after_data_loss()?,
             "allow_eviction" => self.allows_eviction = value.boolean()?,
+            "own_thread" => self.has_own_thread = value.boolean()?,
             other => unreachable!("{other} is not in NAMES"),
         }
         Ok(())

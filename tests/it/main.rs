@@ -41,6 +41,7 @@ mod monitoring;
 mod mutex_all;
 mod observers;
 mod once;
+mod own_thread;
 mod promotion;
 mod quorum;
 mod recipes;

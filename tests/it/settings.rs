@@ -8,7 +8,7 @@ use redlock_quorum::{
 };
 
 /// Every setting, with another value than the default.
-const SETTINGS: [(&str, &str); 20] = [
+const SETTINGS: [(&str, &str); 21] = [
     ("nodes", "10.0.0.1, 10.0.0.2"),
     ("password_file", "/run/secrets/redis"),
     ("sentinel_password_file", "/run/secrets/sentinel"),
@@ -29,6 +29,7 @@ const SETTINGS: [(&str, &str); 20] = [
     ("restart_protection", "strict"),
     ("fencing_after_data_loss", "trust_the_clock"),
     ("allow_eviction", "true"),
+    ("own_thread", "true"),
 ];
 
 fn built() -> RedlockBuilder {
@@ -52,6 +53,7 @@ fn built() -> RedlockBuilder {
         .restart_protection(RestartProtection::Strict)
         .fencing_after_data_loss(FencingAfterDataLoss::TrustTheClock)
         .allow_eviction()
+        .own_thread(true)
 }
 
 /// A test cannot change its own environment, so it starts itself again.

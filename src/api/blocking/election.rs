@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
-use crate::api::blocking::thread::BackgroundThread;
 use crate::api::election::{self, ElectionStatus, Leader, LeaderChange, LeaderHandle};
 use crate::api::lock::guard::Owner;
 use crate::api::lock::inspect::Inspection;
 use crate::api::lock::run::{Finished, HoldEnd};
+use crate::client::thread::BackgroundThread;
 use crate::error::{AcquireError, InspectError, ProclaimError, ReleaseError, RunError, SettingsError};
 use crate::protocol::fencing::token::FencingToken;
 

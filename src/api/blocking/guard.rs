@@ -6,11 +6,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::blocking::thread::BackgroundThread;
 use crate::api::lock::fenced;
 use crate::api::lock::guard::{self, Owner};
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::run::HoldEnd;
+use crate::client::thread::BackgroundThread;
 use crate::error::{ExtendError, ReleaseError, ValidityError};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::api::blocking::thread::BackgroundThread;
 use crate::api::lock::kind::Kind;
 use crate::client::request::LockRequest;
+use crate::client::thread::BackgroundThread;
 
 /// Wraps the async kinds of the same names.
 macro_rules! locks {

@@ -33,7 +33,6 @@ mod election;
 pub(crate) mod guard;
 pub(crate) mod locks;
 mod once;
-mod thread;
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,11 +42,11 @@ pub use self::election::{Election, Leadership, Observer};
 pub use self::guard::{FencedGuard, Guard};
 pub use self::locks::{AnyLock, FencedMutex, Mutex, MutexAll, Semaphore};
 pub use self::once::OnceJob;
-use self::thread::BackgroundThread;
 use crate::api::builder::RedlockBuilder;
 use crate::api::diagnose::Diagnosis;
 use crate::api::lock::list::LockList;
 use crate::api::redlock;
+use crate::client::thread::BackgroundThread;
 use crate::config::node::Nodes;
 use crate::error::{BootstrapError, ConnectError, InspectError};
 use crate::protocol::report::Report;
@@ -157,8 +156,9 @@ impl RedlockBuilder {
     ///
     /// If the system cannot start a thread.
     pub fn connect_blocking(self) -> Result<Redlock, ConnectError> {
+        // The blocking types own the thread, because their calls run on it, too.
         let thread = Arc::new(BackgroundThread::start());
-        let client = thread.run(self.connect())?;
+        let client = thread.run(self.own_thread(false).connect())?;
         Ok(Redlock { client, thread })
     }
 }

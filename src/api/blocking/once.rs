@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::api::blocking::thread::BackgroundThread;
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::inspect::Inspection;
 use crate::api::once::{self, JobResult, JobStatus, Once};
+use crate::client::thread::BackgroundThread;
 use crate::error::{InspectError, RunError};
 
 /// A job that runs once for each slot. See [`OnceJob`](crate::OnceJob).

@@ -79,14 +79,47 @@ impl ActiveClaim {
 
     /// Releases the lock and waits for the result, for at most the node timeout.
     pub(crate) async fn release(self: &Arc<Self>) -> (ReleaseOutcome, Report) {
-        self.begin_release();
+        self.request_release();
         self.wait_for(|results| results.released.clone()).await
+    }
+
+    /// Releases the lock, and does not wait for the result.
+    pub(crate) fn begin_release(self: &Arc<Self>) {
+        self.request_release();
+        self.release_before_exit();
+    }
+
+    /// Rolls back the attempt, or releases a lock that the caller never got.
+    pub(crate) fn abandon(self: &Arc<Self>) {
+        self.handle(Event::Abandon);
+        self.release_before_exit();
+    }
+
+    /// The own thread of a client sends a release only after the drop that requested it. The process must not end in between.
+    fn release_before_exit(self: &Arc<Self>) {
+        let Some(thread) = &self.context.own_thread else { return };
+        if self.is_released(&lock(&self.results)) {
+            return;
+        }
+        let (active, deadline) = (self.clone(), self.now() + self.config.node_timeout);
+        thread.finish_before_exit(async move {
+            tokio::select! {
+                biased;
+                () = active.wait_for(|results| active.is_released(results).then_some(())) => {}
+                () = sleep_until(&*active.context.clock, deadline) => {}
+            }
+        });
+    }
+
+    /// A roll-back has no result. It has ended when the claim waits for nothing.
+    fn is_released(&self, results: &Results) -> bool {
+        results.released.is_some() || self.wake_at() == Instant::NEVER
     }
 
     /// Releases the lock, or rolls back the attempt. If another local caller waits for the lock, it goes next, and
     /// usually no other client is notified. A second call does nothing, for example when a guard is dropped during
     /// its release.
-    pub(crate) fn begin_release(self: &Arc<Self>) {
+    fn request_release(self: &Arc<Self>) {
         let hands_off = self.with_state(|state| {
             let is_first = !std::mem::replace(&mut state.release_requested, true);
             is_first.then(|| state.position.as_ref().is_some_and(QueuePosition::decide_hand_off))
@@ -104,7 +137,7 @@ impl ActiveClaim {
         if self.config.hold_at_least.is_zero() {
             return self.begin_release();
         }
-        self.handle(Event::Abandon);
+        self.abandon();
         self.end_hold(None);
     }
 
@@ -177,7 +210,7 @@ struct AbandonOnDrop<'a>(Option<&'a Arc<ActiveClaim>>);
 impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(active) = self.0.take() {
-            active.handle(Event::Abandon);
+            active.abandon();
         }
     }
 }
