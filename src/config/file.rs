@@ -1,8 +1,9 @@
-//! Reads the settings of a client with `serde`. No error shows a value that can be a password.
+//! Reads the settings of a client with `serde`. Derived implementations do not fit: their errors show the wrong value or the unknown
+//! key, and both can be a password. So any input is first read as a [`Value`].
 
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use super::client::ClientConfig;
 use super::names::NAMES;
@@ -11,167 +12,40 @@ use super::value::Text;
 
 impl<'de> Deserialize<'de> for ClientConfig {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Settings;
-
-        impl<'de> Visitor<'de> for Settings {
-            type Value = ClientConfig;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a map with the settings of a client")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut settings: A) -> Result<ClientConfig, A::Error> {
-                let mut names = Names::new(["nodes"].into_iter().chain(NAMES.map(|(name, _)| name)));
-                let mut config = ClientConfig::default();
-                while let Some(name) = names.next(&mut settings)? {
-                    if name == "nodes" {
-                        config.nodes = settings.next_value::<Nodes>()?.0;
-                        continue;
-                    }
-                    let text = settings.next_value::<Scalar>()?.text(name)?;
-                    config.set(name, &Text { name, text: &text }).map_err(A::Error::custom)?;
-                }
-                Ok(config)
-            }
-        }
-
-        deserializer.deserialize_map(Settings)
-    }
-}
-
-/// The names in a map: those that are allowed, and those that were read.
-struct Names {
-    allowed: Vec<&'static str>,
-    read: Vec<&'static str>,
-}
-
-impl Names {
-    fn new(allowed: impl IntoIterator<Item = &'static str>) -> Self {
-        Names { allowed: allowed.into_iter().collect(), read: Vec::new() }
-    }
-
-    /// Reads the next name. Fails if it is unknown, or if it was read before: JSON and YAML allow this.
-    fn next<'de, A: MapAccess<'de>>(&mut self, map: &mut A) -> Result<Option<&'static str>, A::Error> {
-        let Some(key) = map.next_key::<String>()? else { return Ok(None) };
-        let Some(name) = self.allowed.iter().copied().find(|name| *name == key) else {
-            // The key can be an address with a password.
-            let is_name = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
-            let (shown, known) = (if is_name { &*key } else { "***" }, self.allowed.join(", "));
-            return Err(A::Error::custom(format_args!(
-                "unknown setting {shown:?}; the settings are {known}"
-            )));
+        let Value::Map(settings) = deserializer.deserialize_map(AnyValue)? else {
+            return Err(Error::custom("the settings of a client must be a map"));
         };
-        if self.read.contains(&name) {
-            return Err(A::Error::custom(format_args!("{name} must be set only once")));
+        check_names(&settings, &[&["nodes"], &NAMES.map(|(name, _)| name)[..]].concat())?;
+        let mut config = ClientConfig::default();
+        if let Some(nodes) = find(&settings, "nodes") {
+            config.nodes = read_nodes(nodes)?.0;
         }
-        self.read.push(name);
-        Ok(Some(name))
-    }
-}
-
-/// The value of a setting. Errors of `serde` would show the value, which can be a password, but not the name.
-enum Scalar {
-    /// A text, a whole number or a boolean, converted to text.
-    Text(String),
-    Null,
-    /// A list, a map, or a number with a fraction, whose digits are not known exactly.
-    Other,
-}
-
-impl Scalar {
-    fn text<E: Error>(self, name: &'static str) -> Result<String, E> {
-        match self {
-            Scalar::Text(text) => Ok(text),
-            _ => {
-                Err(E::custom(format_args!("{name} must be a text in quotes, a whole number, true or false")))
+        for (name, _) in NAMES {
+            if let Some(value) = find(&settings, name) {
+                config.set(name, &value.text(name)?).map_err(Error::custom)?;
             }
         }
-    }
-}
-
-impl<'de> Deserialize<'de> for Scalar {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct AnyValue;
-
-        impl<'de> Visitor<'de> for AnyValue {
-            type Value = Scalar;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a text, a whole number, true or false")
-            }
-
-            fn visit_str<E: Error>(self, text: &str) -> Result<Scalar, E> {
-                Ok(Scalar::Text(text.to_owned()))
-            }
-
-            fn visit_bool<E: Error>(self, value: bool) -> Result<Scalar, E> {
-                Ok(Scalar::Text(value.to_string()))
-            }
-
-            fn visit_u64<E: Error>(self, value: u64) -> Result<Scalar, E> {
-                Ok(Scalar::Text(value.to_string()))
-            }
-
-            fn visit_i64<E: Error>(self, value: i64) -> Result<Scalar, E> {
-                Ok(Scalar::Text(value.to_string()))
-            }
-
-            fn visit_u128<E: Error>(self, value: u128) -> Result<Scalar, E> {
-                Ok(Scalar::Text(value.to_string()))
-            }
-
-            fn visit_i128<E: Error>(self, value: i128) -> Result<Scalar, E> {
-                Ok(Scalar::Text(value.to_string()))
-            }
-
-            fn visit_f64<E: Error>(self, _: f64) -> Result<Scalar, E> {
-                Ok(Scalar::Other)
-            }
-
-            fn visit_unit<E: Error>(self) -> Result<Scalar, E> {
-                Ok(Scalar::Null)
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Scalar, A::Error> {
-                while list.next_element::<IgnoredAny>()?.is_some() {}
-                Ok(Scalar::Other)
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Scalar, A::Error> {
-                while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-                Ok(Scalar::Other)
-            }
-        }
-
-        deserializer.deserialize_any(AnyValue)
+        Ok(config)
     }
 }
 
 impl<'de> Deserialize<'de> for Nodes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct AddressOrList;
+        read_nodes(&Value::deserialize(deserializer)?)
+    }
+}
 
-        impl<'de> Visitor<'de> for AddressOrList {
-            type Value = Nodes;
+impl<'de> Deserialize<'de> for NodeConfig {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        read_node(&Value::deserialize(deserializer)?)
+    }
+}
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an address, or a list of nodes")
-            }
-
-            fn visit_str<E: Error>(self, addresses: &str) -> Result<Nodes, E> {
-                Ok(addresses.into())
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Nodes, A::Error> {
-                let mut nodes = Vec::new();
-                while let Some(node) = list.next_element::<NodeConfig>()? {
-                    nodes.push(node);
-                }
-                Ok(nodes.into())
-            }
-        }
-
-        deserializer.deserialize_any(AddressOrList)
+fn read_nodes<E: Error>(nodes: &Value) -> Result<Nodes, E> {
+    match nodes {
+        Value::String(addresses) => Ok(addresses.into()),
+        Value::List(nodes) => nodes.iter().map(read_node).collect::<Result<_, _>>().map(Nodes),
+        _ => Err(E::custom("nodes must be an address, or a list of nodes")),
     }
 }
 
@@ -191,47 +65,26 @@ const NODE_NAMES: [&str; 12] = [
     "client_key",
 ];
 
-impl<'de> Deserialize<'de> for NodeConfig {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct AddressOrTable;
-
-        impl<'de> Visitor<'de> for AddressOrTable {
-            type Value = NodeConfig;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an address, or a map with the address and other settings of a node")
-            }
-
-            fn visit_str<E: Error>(self, address: &str) -> Result<NodeConfig, E> {
-                Ok(address.into())
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut table: A) -> Result<NodeConfig, A::Error> {
-                let allowed = if cfg!(feature = "tls") { &NODE_NAMES[..] } else { &NODE_NAMES[..9] };
-                let mut names = Names::new(allowed.iter().copied());
-                let mut texts = Vec::new();
-                while let Some(name) = names.next(&mut table)? {
-                    match table.next_value::<Scalar>()? {
-                        // The same as a missing setting.
-                        Scalar::Null => {}
-                        value => texts.push((name, value.text(name)?)),
-                    }
-                }
-                read_node(&texts)
-            }
+fn read_node<E: Error>(node: &Value) -> Result<NodeConfig, E> {
+    let settings = match node {
+        Value::String(address) => return Ok(NodeConfig::new(address)),
+        Value::Map(settings) => settings,
+        _ => {
+            return Err(E::custom("a node must be an address, or a map with the address and other settings"));
         }
-
-        deserializer.deserialize_any(AddressOrTable)
-    }
-}
-
-fn read_node<E: Error>(texts: &[(&'static str, String)]) -> Result<NodeConfig, E> {
-    let find = |wanted: &str| texts.iter().find(|(name, _)| *name == wanted).map(|(_, text)| text.as_str());
+    };
+    check_names(settings, if cfg!(feature = "tls") { &NODE_NAMES } else { &NODE_NAMES[..9] })?;
+    // Null is the same as a missing setting.
+    let given = NODE_NAMES.into_iter().filter_map(|name| match find(settings, name)? {
+        Value::Null => None,
+        value => Some(value.text(name)),
+    });
+    let given: Vec<Text<'_>> = given.collect::<Result<_, E>>()?;
+    let find = |name: &str| given.iter().find(|value| value.name == name).map(|value| value.text);
     let address = find("address").ok_or_else(|| E::custom("the address of a node is missing"))?;
     let mut node = NodeConfig::new(address);
-    for (name, text) in texts {
-        let value = Text { name, text };
-        node = match *name {
+    for value @ &Text { name, text } in &given {
+        node = match name {
             "username" => node.username(text),
             "password" => node.password(text),
             "database" => node.database(value.number().map_err(E::custom)?),
@@ -263,4 +116,100 @@ fn read_node<E: Error>(texts: &[(&'static str, String)]) -> Result<NodeConfig, E
         };
     }
     Ok(node)
+}
+
+fn find<'a>(map: &'a [(String, Value)], name: &str) -> Option<&'a Value> {
+    map.iter().find(|(key, _)| key == name).map(|(_, value)| value)
+}
+
+/// Refuses a name that is unknown or repeated. JSON and YAML allow the latter.
+fn check_names<E: Error>(map: &[(String, Value)], known: &[&str]) -> Result<(), E> {
+    for (index, (key, _)) in map.iter().enumerate() {
+        if !known.contains(&key.as_str()) {
+            // The key can be an address with a password.
+            let is_name = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+            let (shown, known) = (if is_name { key } else { "***" }, known.join(", "));
+            return Err(E::custom(format_args!("unknown setting {shown:?}; the settings are {known}")));
+        }
+        if find(&map[..index], key).is_some() {
+            return Err(E::custom(format_args!("{key} must be set only once")));
+        }
+    }
+    Ok(())
+}
+
+enum Value {
+    String(String),
+    /// A whole number or a boolean.
+    Literal(String),
+    /// Its digits are not known exactly.
+    Fraction,
+    Null,
+    List(Vec<Value>),
+    Map(Vec<(String, Value)>),
+}
+
+impl Value {
+    fn text<E: Error>(&self, name: &'static str) -> Result<Text<'_>, E> {
+        match self {
+            Value::String(text) | Value::Literal(text) => Ok(Text { name, text }),
+            _ => Err(E::custom(format_args!("{name} must be a string, a whole number, true or false"))),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(AnyValue)
+    }
+}
+
+struct AnyValue;
+
+impl<'de> Visitor<'de> for AnyValue {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map of settings, or the value of a setting")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
+        Ok(Value::String(text.to_owned()))
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
+        Ok(Value::Literal(value.to_string()))
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<Value, E> {
+        Ok(Value::Literal(value.to_string()))
+    }
+
+    fn visit_i64<E: Error>(self, value: i64) -> Result<Value, E> {
+        Ok(Value::Literal(value.to_string()))
+    }
+
+    fn visit_u128<E: Error>(self, value: u128) -> Result<Value, E> {
+        Ok(Value::Literal(value.to_string()))
+    }
+
+    fn visit_i128<E: Error>(self, value: i128) -> Result<Value, E> {
+        Ok(Value::Literal(value.to_string()))
+    }
+
+    fn visit_f64<E: Error>(self, _: f64) -> Result<Value, E> {
+        Ok(Value::Fraction)
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
+        std::iter::from_fn(|| list.next_element().transpose()).collect::<Result<_, _>>().map(Value::List)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect::<Result<_, _>>().map(Value::Map)
+    }
 }

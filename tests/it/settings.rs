@@ -163,15 +163,17 @@ fn invalid_file_names_the_setting() {
         (r#"{"nodes": [{"address": "a", "database": 1, "database": 2}]}"#, "database must be set only once"),
         (r#"{"namespace": "billing "}"#, r#"namespace is "billing ", but must be without blanks"#),
         (r#"{"namespace": "a\u200bb"}"#, r#"namespace is "a\u{200b}b", but must be without the invisible"#),
-        (r#"{"namespace": null}"#, "namespace must be a text in quotes"),
-        (r#"{"namespace": ["billing"]}"#, "namespace must be a text in quotes"),
-        (r#"{"nodes": [{"address": "a", "password": 1234.5678}]}"#, "password must be a text in quotes"),
-        (r#"{"nodes": [{"address": "a", "password": {"secret": 1}}]}"#, "password must be a text in quotes"),
+        (r#"{"namespace": null}"#, "namespace must be a string"),
+        (r#"{"namespace": ["billing"]}"#, "namespace must be a string"),
+        (r#"{"nodes": [{"address": "a", "password": 1234.5678}]}"#, "password must be a string"),
+        (r#"{"nodes": [{"address": "a", "password": {"secret": 1}}]}"#, "password must be a string"),
         (
             r#"{"nodes": [{"address": "a", "database": "x"}]}"#,
             r#"database is "x", but must be a whole number"#,
         ),
         (r#"{"nodes": [{":secret@10.0.0.1": 6379}]}"#, r#"unknown setting "***""#),
+        (r#"{"nodes": true}"#, "nodes must be an address, or a list"),
+        (r#"{"nodes": ["a", 1234]}"#, "a node must be an address, or a map"),
         (r#"{"nodes": [{"username": "a"}]}"#, "the address of a node is missing"),
     ] {
         let error = serde_json::from_str::<RedlockBuilder>(json).expect_err("invalid").to_string();
