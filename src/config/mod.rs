@@ -3,7 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `names.rs` | the names of the settings, and the check of names that users choose |
-//! | `value.rs` | the grammar of values: durations, numbers and booleans |
+//! | `duration.rs`, `value.rs` | the grammar of values: durations, numbers and booleans |
 //! | `address.rs`, `redact.rs` | the syntax of an address, and how its secrets are hidden |
 //! | `login.rs`, `certificates.rs` | passwords from files and callbacks, and PEM data |
 //! | `node.rs` | `NodeConfig` and `Nodes` |
@@ -14,6 +14,7 @@ pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;
 pub(crate) mod client;
+mod duration;
 mod environment;
 #[cfg(feature = "serde")]
 mod file;

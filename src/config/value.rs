@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::duration::parse_duration;
 use super::names::check_name;
 use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::restart_check::RestartProtection;
@@ -32,7 +33,7 @@ impl Text<'_> {
     }
 
     pub(super) fn duration(&self) -> Result<Duration, SettingsError> {
-        self.parse_duration().ok_or_else(|| self.refused("a duration, such as 10s, 500ms or 2h"))
+        parse_duration(self.text).ok_or_else(|| self.refused("a duration, such as 10s, 500ms or 2h"))
     }
 
     pub(super) fn renewal(&self) -> Result<Renewal, SettingsError> {
@@ -76,22 +77,7 @@ impl Text<'_> {
     }
 
     fn duration_or(&self, words: &str) -> Result<Duration, SettingsError> {
-        self.parse_duration()
+        parse_duration(self.text)
             .ok_or_else(|| self.refused(&format!("{words}, or a duration, such as 10s, 500ms or 2h")))
-    }
-
-    fn parse_duration(&self) -> Option<Duration> {
-        let text = self.text.trim();
-        let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit())?);
-        let number: u64 = number.parse().ok()?;
-        let seconds = match unit.trim_start() {
-            "ms" => return Some(Duration::from_millis(number)),
-            "s" => 1,
-            "m" | "min" => 60,
-            "h" => 3_600,
-            "d" => 86_400,
-            _ => return None,
-        };
-        number.checked_mul(seconds).map(Duration::from_secs)
     }
 }

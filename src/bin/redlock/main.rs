@@ -2,6 +2,8 @@
 
 mod child;
 mod connect;
+#[path = "../../config/duration.rs"]
+mod duration;
 mod init;
 mod jobs;
 mod list;

@@ -9,6 +9,7 @@ use clap::Args;
 use redlock_quorum::RedlockBuilder;
 
 use crate::CommandError;
+use crate::duration::parse_duration;
 use crate::messages::warn;
 use crate::names::{NAMES, NODES, check_name, misspelled_variables};
 
@@ -117,18 +118,10 @@ pub(crate) fn is_unexpanded(text: &str) -> bool {
 
 /// Reads a duration such as `10s`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit = match unit {
-        "ms" => Duration::from_millis(1),
-        "s" => Duration::from_secs(1),
-        "m" | "min" => Duration::from_secs(60),
-        "h" => Duration::from_secs(3_600),
-        "d" => Duration::from_secs(86_400),
-        "" if text == "0" => Duration::ZERO,
-        _ => return Err("must be a number with a unit: ms, s, m, h or d".to_owned()),
-    };
-    number.parse().ok().and_then(|number| unit.checked_mul(number)).ok_or_else(|| "is too large".to_owned())
+    /// Can be added to any point in time.
+    const MAX: Duration = Duration::from_secs(u32::MAX as u64 * 86_400);
+    let duration = parse_duration(text).ok_or("must be a number with a unit: ms, s, m, h or d")?;
+    if duration > MAX { Err("is too large".to_owned()) } else { Ok(duration) }
 }
 
 /// Reads the period of a schedule.
