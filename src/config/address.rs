@@ -21,8 +21,38 @@ pub(crate) enum DirectoryKind {
     Cluster,
 }
 
+/// The parts of `redis+sentinel://login@host1,host2/path?query`, or of the same with `+cluster`. URL parsers allow only one host.
+#[derive(Clone, Copy)]
+pub(crate) struct DirectoryUrl<'a> {
+    pub(crate) kind: DirectoryKind,
+    /// Without the part that begins with `+`.
+    pub(crate) scheme: &'a str,
+    /// Ends with `@`, unless it is empty.
+    pub(crate) login: &'a str,
+    pub(crate) hosts: &'a str,
+    pub(crate) path: &'a str,
+    pub(crate) query: &'a str,
+}
+
+impl<'a> DirectoryUrl<'a> {
+    /// Returns `None` for the address of a single server. The error says what the address must be.
+    pub(crate) fn parse(address: &'a str) -> Result<Option<Self>, &'static str> {
+        let (scheme, Some(kind), rest) = directory_scheme(address) else { return Ok(None) };
+        if is_login_cut(rest) {
+            return Err(LOGIN_IS_CUT);
+        }
+        if rest.contains("://") {
+            return Err(LIST);
+        }
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (login, place) = place.split_at(place.rfind('@').map_or(0, |end| end + 1));
+        let (hosts, path) = place.split_once('/').unwrap_or((place, ""));
+        Ok(Some(DirectoryUrl { kind, scheme, login, hosts, path, query }))
+    }
+}
+
 /// Splits an address that names Sentinels or members of a cluster: `redis+sentinel://host/master` becomes `redis` and `host/master`.
-pub(crate) fn directory_scheme(address: &str) -> (&str, Option<DirectoryKind>, &str) {
+fn directory_scheme(address: &str) -> (&str, Option<DirectoryKind>, &str) {
     let (scheme, rest) = address.split_at(scheme_length(address));
     match scheme.split_once('+') {
         Some((scheme, kind)) if kind.eq_ignore_ascii_case("sentinel://") => {

@@ -1,7 +1,6 @@
 //! Turns each [`NodeConfig`] into a [`Target`]. Everything is checked before the first connection. No error may show a password, so
 //! most errors hide a part of the address.
 
-use std::fmt;
 use std::sync::Arc;
 
 use redis::{ConnectionAddr, IntoConnectionInfo};
@@ -10,7 +9,7 @@ use tokio::sync::watch;
 use super::lookup::{ClusterPart, Lookup, SentinelMaster};
 use super::target::{Directory, Target};
 use crate::config::address::{
-    DirectoryKind, LIST, LOGIN_IS_CUT, check_options, directory_scheme, is_host, is_list, is_login_cut,
+    DirectoryKind, DirectoryUrl, LIST, LOGIN_IS_CUT, check_options, is_host, is_list, is_login_cut,
     take_appendfsync_always, without_tls, wrong_host,
 };
 use crate::config::login::{LoginSource, check_length};
@@ -20,6 +19,14 @@ use crate::config::redact::without_password;
 use crate::node::redis::transport::tls::Tls;
 use crate::protocol::text::SettingsError;
 use crate::protocol::wire::HashTag;
+
+/// Creates the error for an address from what it must be.
+type Refusal<'a> = &'a dyn Fn(&str) -> SettingsError;
+
+/// For the name of a master, and for a hash tag.
+fn is_in_name(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
+}
 
 impl Target {
     /// Parses all nodes of a client. Fails if there is none, if one is invalid, or if two have the same address.
@@ -47,57 +54,55 @@ impl Target {
     }
 
     fn parse(config: &NodeConfig) -> Result<Target, SettingsError> {
-        match directory_scheme(config.address.trim()) {
-            (scheme, Some(DirectoryKind::Sentinel), rest) => {
-                return Target::parse_sentinels(config, scheme, rest);
-            }
-            (scheme, Some(DirectoryKind::Cluster), rest) => {
-                return Target::parse_cluster(config, scheme, rest);
-            }
-            _ => {}
-        }
         let shown = without_password(&config.address);
-        let refused = |bound: fmt::Arguments<'_>| SettingsError::new("nodes", shown.as_str(), bound);
+        let refused = |bound: &str| SettingsError::new("nodes", shown.as_str(), format_args!("{bound}"));
+        if let Some(url) = DirectoryUrl::parse(config.address.trim()).map_err(refused)? {
+            if config.appendfsync_always || url.query.contains("appendfsync_always") {
+                return Err(refused("without appendfsync_always: a promoted replica may have lost writes"));
+            }
+            return match url.kind {
+                DirectoryKind::Sentinel => Target::parse_sentinels(config, url, &refused),
+                DirectoryKind::Cluster => Target::parse_cluster(config, url, &refused),
+            };
+        }
         const FORMS: &str = "host, host:port, redis://host:port/db, rediss://host:port/db, redis+sentinel://host1,host2/mymaster or redis+unix:///path";
         const PASSWORD: &str =
             " (in a password, write @ as %40 and a comma as %2C, or use NodeConfig::password)";
         let forms = format!("{FORMS}{}", if shown.contains("***") { PASSWORD } else { "" });
         if config.address.trim_start_matches(['[', ' ']).starts_with(['"', '\'']) {
-            return Err(refused(format_args!("{LIST}")));
+            return Err(refused(LIST));
         }
         if config.address.contains(',') {
             let bound = "one address for each node; in a password, write a comma as %2C";
             return Err(SettingsError::new("nodes", "***", format_args!("{bound}")));
         }
         if is_list(config.address.trim()) {
-            return Err(refused(format_args!("{LIST}")));
+            return Err(refused(LIST));
         }
         let (url, secure) = without_tls(config.address.trim());
         if secure && cfg!(not(feature = "tls")) {
-            return Err(refused(format_args!("without TLS, because the feature `tls` is not enabled")));
+            return Err(refused("without TLS, because the feature `tls` is not enabled"));
         }
         if secure && url.contains('#') {
-            return Err(refused(format_args!("without a fragment: certificates are always checked")));
+            return Err(refused("without a fragment: certificates are always checked"));
         }
         let (url, appendfsync_always) = take_appendfsync_always(&url)?;
         if let Some(bound) = wrong_host(&url) {
-            return Err(refused(format_args!("{bound}")));
+            return Err(refused(bound));
         }
         // The error of the `redis` crate may contain the address, and so a password.
-        let info = url.as_str().into_connection_info().map_err(|_| refused(format_args!("{forms}")))?;
+        let info = url.as_str().into_connection_info().map_err(|_| refused(&forms))?;
         let name = match info.addr() {
             // A `?` in the password has cut the URL. The host is then a part of the password, and would be shown as the
             // node's name.
             ConnectionAddr::Tcp(..) if is_login_cut(&url) => {
-                return Err(refused(format_args!("{LOGIN_IS_CUT}")));
+                return Err(refused(LOGIN_IS_CUT));
             }
             // The operating system would read 25000 as the IP address 0.0.97.168.
             ConnectionAddr::Tcp(host, _)
                 if host.bytes().all(|digit| digit.is_ascii_digit()) && !host.is_empty() =>
             {
-                return Err(refused(format_args!(
-                    "a host name or an IP address; a port follows its host: host:6379"
-                )));
+                return Err(refused("a host name or an IP address; a port follows its host: host:6379"));
             }
             // The host may be a part of a password.
             ConnectionAddr::Tcp(host, _) if !host.is_empty() && !is_host(host) => {
@@ -105,14 +110,14 @@ impl Target {
             }
             ConnectionAddr::Tcp(host, port) if !host.is_empty() && *port > 0 => format!("{host}:{port}"),
             ConnectionAddr::Unix(path) => path.display().to_string(),
-            _ => return Err(refused(format_args!("{forms}"))),
+            _ => return Err(refused(&forms)),
         };
         if let Some(timeout) = config.connect_timeout {
             check_connect_timeout(timeout, format_args!(" for {shown}"))?;
         }
         let is_socket = matches!(info.addr(), ConnectionAddr::Unix(_));
         let mut login = info.redis_settings().clone();
-        check_options(&url, is_socket, login.db()).map_err(|bound| refused(format_args!("{bound}")))?;
+        check_options(&url, is_socket, login.db()).map_err(|bound| refused(&bound))?;
         let has_password = config.password.is_some() || login.password().is_some_and(|text| !text.is_empty());
         let client_file = config.client_files.server.clone().filter(|_| !has_password);
         let source =
@@ -137,7 +142,7 @@ impl Target {
         let tls = match info.addr() {
             ConnectionAddr::Tcp(host, _) if secure => Some(Tls::read(host, &shown, &config.certificates)?),
             _ if config.certificates.is_empty() => None,
-            _ => return Err(refused(format_args!("a rediss:// address, because it has certificates"))),
+            _ => return Err(refused("a rediss:// address, because it has certificates")),
         };
         Ok(Target {
             info: info.set_redis_settings(login),
@@ -154,27 +159,17 @@ impl Target {
     }
 
     /// Parses `user:password@host1,host2/master/database`, with the Sentinels at `host1` and `host2`.
-    fn parse_sentinels(config: &NodeConfig, scheme: &str, rest: &str) -> Result<Target, SettingsError> {
-        let shown = without_password(&config.address);
-        let refused = |bound: &str| SettingsError::new("nodes", shown.as_str(), format_args!("{bound}"));
-        if is_login_cut(rest) {
-            return Err(refused(LOGIN_IS_CUT));
-        }
-        if rest.contains("://") {
-            return Err(refused(LIST));
-        }
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (login, place) = place.split_at(place.rfind('@').map_or(0, |end| end + 1));
-        let (hosts, path) = place.split_once('/').unwrap_or((place, ""));
+    fn parse_sentinels(
+        config: &NodeConfig,
+        url: DirectoryUrl<'_>,
+        refused: Refusal<'_>,
+    ) -> Result<Target, SettingsError> {
+        let DirectoryUrl { scheme, login, hosts, path, query, .. } = url;
         let (master, database) = path.split_once('/').unwrap_or((path, ""));
-        let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         if hosts.is_empty() || master.is_empty() || !master.bytes().all(is_in_name) {
             const FORM: &str =
                 "redis+sentinel://host1,host2/mymaster: the Sentinels, and their name for the master";
             return Err(refused(FORM));
-        }
-        if config.appendfsync_always || query.contains("appendfsync_always") {
-            return Err(refused("without appendfsync_always: a promoted replica may have lost writes"));
         }
         let (mut hosts, mut username, mut password) = (hosts.split(',').collect::<Vec<_>>(), "", "");
         for option in query.split('&').filter(|option| !option.is_empty()) {
@@ -222,28 +217,18 @@ impl Target {
     }
 
     /// Parses `user:password@host1,host2/tag?votes=3`, with any members of a Redis Cluster.
-    fn parse_cluster(config: &NodeConfig, scheme: &str, rest: &str) -> Result<Target, SettingsError> {
-        let shown = without_password(&config.address);
-        let refused = |bound: &str| SettingsError::new("nodes", shown.as_str(), format_args!("{bound}"));
-        if is_login_cut(rest) {
-            return Err(refused(LOGIN_IS_CUT));
-        }
-        if rest.contains("://") {
-            return Err(refused(LIST));
-        }
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (login, place) = place.split_at(place.rfind('@').map_or(0, |end| end + 1));
-        let (hosts, tag) = place.split_once('/').unwrap_or((place, ""));
-        let is_in_tag = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if hosts.is_empty() || !tag.bytes().all(is_in_tag) {
+    fn parse_cluster(
+        config: &NodeConfig,
+        url: DirectoryUrl<'_>,
+        refused: Refusal<'_>,
+    ) -> Result<Target, SettingsError> {
+        let DirectoryUrl { scheme, login, hosts, path: tag, query, .. } = url;
+        if hosts.is_empty() || !tag.bytes().all(is_in_name) {
             return Err(refused("redis+cluster://host1,host2: some members of the cluster"));
         }
         let is_number = !tag.is_empty() && tag.bytes().all(|digit| digit.is_ascii_digit());
         if is_number || config.database.is_some_and(|database| database != 0) {
             return Err(refused("without a database: a Redis Cluster has only one"));
-        }
-        if config.appendfsync_always || query.contains("appendfsync_always") {
-            return Err(refused("without appendfsync_always: a promoted replica may have lost writes"));
         }
         let votes = match query {
             "" | "votes=1" => 1,
