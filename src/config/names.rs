@@ -59,18 +59,7 @@ pub(crate) fn misspelled(variable: &str) -> Option<&'static str> {
     if known().any(|name| name == variable) {
         return None;
     }
-    known().find(|name| {
-        let same = |(a, b): &(u8, u8)| a == b;
-        let start = name.bytes().zip(variable.bytes()).take_while(same).count();
-        let (expected, found) = (&name.as_bytes()[start..], &variable.as_bytes()[start..]);
-        match (expected, found) {
-            ([_, rest @ ..], _) if rest == found => true,
-            (_, [_, rest @ ..]) if rest == expected => true,
-            ([_, rest @ ..], [_, other @ ..]) if rest == other => true,
-            ([a, b, rest @ ..], [c, d, other @ ..]) => (a, b, rest) == (d, c, other),
-            _ => false,
-        }
-    })
+    known().find(|name| strsim::osa_distance(name, variable) == 1)
 }
 
 /// Returns each misspelled variable of this process, and the name that was probably meant.

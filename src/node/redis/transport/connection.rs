@@ -207,7 +207,7 @@ impl Writer<'_> {
 
     /// Writes a number as one part.
     pub(crate) fn number(&mut self, number: u64) {
-        self.part(decimal(number, &mut [0; 20]));
+        self.part(itoa::Buffer::new().format(number).as_bytes());
     }
 
     /// Nearly all lengths have one or two digits, so these cases are fast.
@@ -219,7 +219,7 @@ impl Writer<'_> {
             }
             length => {
                 self.write_raw(&[kind]);
-                self.write_raw(decimal(length, &mut [0; 20]));
+                self.write_raw(itoa::Buffer::new().format(length).as_bytes());
                 self.write_raw(END);
             }
         }
@@ -230,18 +230,6 @@ const END: &[u8] = b"\r\n";
 
 fn digit(number: u64) -> u8 {
     b'0' + number as u8
-}
-
-fn decimal(mut number: u64, digits: &mut [u8; 20]) -> &[u8] {
-    let mut begin = digits.len();
-    loop {
-        begin -= 1;
-        digits[begin] = digit(number % 10);
-        number /= 10;
-        if number == 0 {
-            return &digits[begin..];
-        }
-    }
 }
 
 /// Why the connection must be closed after a reply.
