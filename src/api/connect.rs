@@ -35,6 +35,8 @@ impl Redlock {
     /// Takes one address, several addresses separated by commas, or a list of addresses and [`NodeConfig`](crate::NodeConfig)s. With several servers,
     /// locks keep working while a minority of them is down. All clients must use the same servers in the same order.
     ///
+    /// With the feature `redis-rs`, it also takes a `redis::Client` or a `redis::ConnectionInfo`.
+    ///
     /// # Errors
     ///
     /// See [`ConnectError`]. It is not an error if a minority of the servers is down.

@@ -7,6 +7,7 @@
 //! | `address.rs`, `redact.rs` | the syntax of an address, and how its secrets are hidden |
 //! | `login.rs`, `certificates.rs` | passwords from files and callbacks, and PEM data |
 //! | `node.rs` | `NodeConfig` and `Nodes` |
+//! | `redis_rs.rs` | creates them from the settings of the crate `redis` |
 //! | `client.rs` | all settings of a client. The setters are in `api/builder.rs` |
 //! | `environment.rs`, `file.rs` | reads them from variables, and with `serde` |
 
@@ -22,4 +23,6 @@ pub(crate) mod login;
 mod names;
 pub(crate) mod node;
 pub(crate) mod redact;
+#[cfg(feature = "redis-rs")]
+mod redis_rs;
 mod value;

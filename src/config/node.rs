@@ -19,6 +19,8 @@ use crate::protocol::text::SettingsError;
 ///
 /// let node = NodeConfig::new("10.0.0.4:6379").username("app").password("p@ss,word").database(1);
 /// ```
+///
+/// With the feature `redis-rs`, a `redis::Client` or a `redis::ConnectionInfo` converts into a node.
 #[derive(Clone)]
 pub struct NodeConfig {
     pub(crate) address: String,
@@ -33,6 +35,8 @@ pub struct NodeConfig {
     pub(crate) client_files: PasswordFiles,
     pub(crate) appendfsync_always: bool,
     pub(crate) connect_timeout: Option<Duration>,
+    /// A conversion cannot fail, so `connect` reports the setting that it could not carry over.
+    pub(crate) unsupported: Option<SettingsError>,
     #[cfg(feature = "tls")]
     pub(crate) certificates: Certificates,
 }
@@ -58,6 +62,7 @@ impl NodeConfig {
             client_files: PasswordFiles::default(),
             appendfsync_always: false,
             connect_timeout: None,
+            unsupported: None,
             #[cfg(feature = "tls")]
             certificates: Certificates::default(),
         }

@@ -46,6 +46,8 @@ mod promotion;
 mod quorum;
 mod recipes;
 mod reconfigure;
+#[cfg(feature = "redis-rs")]
+mod redis_rs;
 mod renewal;
 mod restart;
 mod run_blocking;

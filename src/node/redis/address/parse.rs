@@ -54,6 +54,9 @@ impl Target {
     }
 
     fn parse(config: &NodeConfig) -> Result<Target, SettingsError> {
+        if let Some(error) = &config.unsupported {
+            return Err(error.clone());
+        }
         let shown = without_password(&config.address);
         let refused = |bound: &str| SettingsError::new("nodes", shown.as_str(), format_args!("{bound}"));
         if let Some(url) = DirectoryUrl::parse(config.address.trim()).map_err(refused)? {
