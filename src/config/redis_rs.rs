@@ -87,7 +87,11 @@ fn address(address: &ConnectionAddr) -> Result<String, SettingsError> {
             return Ok(format!("redis+unix://{path}"));
         }
         other => {
-            return refused("addr", &other.to_string(), "a host and a port, or the absolute path of a socket");
+            return refused(
+                "addr",
+                &other.to_string(),
+                "a host and a port, or the absolute path of a socket",
+            );
         }
     };
     match host {

@@ -219,9 +219,9 @@ async fn clients_with_another_number_of_votes_are_refused() {
     let (one_vote, three_votes) = (cluster.address(), cluster.address() + "?votes=3");
     drop(connect(&three_votes).await);
     match promptly(builder(&*one_vote).connect()).await {
-        Err(ConnectError::NoQuorum { nodes }) => {
-            let reason = nodes[0].1.as_deref().unwrap_or_default();
-            assert!(reason.contains("with votes=3, and this client with votes=1"), "{reason}");
+        Err(ConnectError::Unfit { nodes }) => {
+            let expected = "with votes=3, and this client with votes=1: write ?votes=3 in the address";
+            assert!(nodes[0].1.ends_with(expected), "{nodes:?}");
         }
         other => panic!("{other:?}"),
     }

@@ -197,7 +197,7 @@ impl Node for RedisNode {
                 other => Facts::Down {
                     can_never_vote: other.is_unfit().then_some(match target.cluster_part() {
                         Some(_) => {
-                            "each vote needs its own master: see \"Moving hash slots\" in docs/servers.md"
+                            "all clients need the same votes, and each vote its own master: see \"Number of votes\" and \"Moving hash slots\" in docs/servers.md"
                         }
                         None => "correct the list of nodes: only independent masters can vote",
                     }),

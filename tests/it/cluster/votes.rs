@@ -85,7 +85,9 @@ async fn votes_changed_as_documented_refuse_the_former_number() {
         cluster.masters[COPIES.iter().position(|copy| *copy == key).unwrap_or(0)].delete(key).await;
     }
     let busy = busy(&one_vote).await;
-    assert!(refusal(&three_votes).await.contains("with votes=1, and this client with votes=3"));
+    assert!(
+        refusal(&three_votes).await.contains("with votes=1, and this client with votes=3: remove ?votes=3")
+    );
     gets_a_lock(&recommended_at(&cluster.masters[1]).await).await;
     busy.finish().await;
     cluster.masters[0].kill();

@@ -90,7 +90,7 @@ pub(crate) async fn agree(
         if part.votes == 3 {
             votes.check_masters().map_err(Disagreement::Unfit)?;
         }
-        let found = votes.check(part, deadline, is_read_only).await.map_err(Disagreement::Because)?;
+        let found = votes.check(part, deadline, is_read_only).await?;
         let mut agreement = lock(&part.agreement);
         *agreement = found.max(*agreement);
     }
@@ -157,7 +157,7 @@ impl Votes<'_> {
         part: &ClusterPart,
         deadline: Timer,
         is_read_only: bool,
-    ) -> Result<Agreement, String> {
+    ) -> Result<Agreement, Disagreement> {
         let (tag, mut failure) = (&part.shared_tag, "timed out".to_owned());
         let (failed, has_failed) = oneshot::channel();
         let by_key = async {
@@ -175,19 +175,28 @@ impl Votes<'_> {
         let found = found.ok().and_then(Result::ok).map(|(found, _)| found);
         let master = self.master_of(tag).map_or_else(|_| String::new(), |master| format!(" on {master}"));
         let key = format!("{}{master}", key(tag));
-        match found {
-            Some((Stored::Number(number), agreement)) if number == part.votes.to_string() => Ok(agreement),
-            Some((Stored::Number(number), _)) => Err(format!(
-                "other clients use this Redis Cluster with votes={}, and this client with votes={}: see docs/servers.md",
-                self.server.printable(&number),
-                part.votes
-            )),
-            Some((Stored::Missing(_), _)) if is_read_only => Ok(Agreement::Unknown),
-            Some((Stored::Missing(reason), _)) => Err(format!("cannot store {key}: {reason}")),
-            Some((Stored::Refused(reason), _)) => Err(format!("cannot read {key}: {reason}")),
-            None if part.votes == 3 => Err(format!("cannot read {key}, or two of its copies: {failure}")),
-            None => Err(format!("cannot read {key}: {failure}")),
-        }
+        Err(Disagreement::Because(match found {
+            Some((Stored::Number(number), agreement)) if number == part.votes.to_string() => {
+                return Ok(agreement);
+            }
+            Some((Stored::Number(number), _)) => {
+                let remedy = match &*number {
+                    "1" => "remove ?votes=3 from the address",
+                    "3" => "write ?votes=3 in the address",
+                    _ => "see \"Number of votes\" in docs/servers.md",
+                };
+                return Err(Disagreement::Unfit(format!(
+                    "other clients use this Redis Cluster with votes={}, and this client with votes={}: {remedy}",
+                    self.server.printable(&number),
+                    part.votes
+                )));
+            }
+            Some((Stored::Missing(_), _)) if is_read_only => return Ok(Agreement::Unknown),
+            Some((Stored::Missing(reason), _)) => format!("cannot store {key}: {reason}"),
+            Some((Stored::Refused(reason), _)) => format!("cannot read {key}: {reason}"),
+            None if part.votes == 3 => format!("cannot read {key}, or two of its copies: {failure}"),
+            None => format!("cannot read {key}: {failure}"),
+        }))
     }
 
     /// A master that is silent for this long counts as unreachable. The rest of the attempt is for the copies.
