@@ -205,7 +205,7 @@ impl RedlockBuilder {
         self
     }
 
-    /// The path of a file with the password of all nodes, except those that have their own, in the address or in a [`NodeConfig`](crate::NodeConfig). See
+    /// The path of a file with the password of all nodes. **A password in the address takes precedence,** and so does one in a [`NodeConfig`](crate::NodeConfig). See
     /// [`NodeConfig::password_file`](crate::NodeConfig::password_file).
     pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.config.password_files.server = Some(path.into());

@@ -145,6 +145,11 @@ impl RedlockBuilder {
                 check_connect_timeout(self.config.connect_timeout, format_args!(""))?;
                 let timeouts = Timeouts { connect: self.config.connect_timeout, node: config.node_timeout };
                 warn_of_nodes(&targets);
+                if targets.iter().all(Target::hides_password_file) {
+                    warn!(
+                        "password_file has no effect, because each node has its own password, for example in its address"
+                    );
+                }
                 let voters = self.voters(&config, targets.iter().map(Target::appendfsync_always));
                 // A little longer than the slowest attempt, so that the reason of its failure is known.
                 let slowest = targets.iter().map(|target| timeouts.at(target).connect).max();

@@ -108,6 +108,8 @@ async fn own_password_of_a_node_wins_over_the_file_of_the_client() {
     for address in [format!("redis://locks:@{tcp}"), format!("redis+unix://{socket}?user=locks&pass=")] {
         gets_a_lock(over([address]).password_file(&right)).await;
     }
+    let error = refusal(over([format!("redis://locks:outdated@{tcp}")]).password_file(&right)).await;
+    assert!(error.contains("the password_file is not used, because the address"), "{error}");
 }
 
 #[tokio::test]
@@ -170,6 +172,9 @@ async fn sentinel_password_is_read_from_a_file_at_each_connect() {
         builder(format!("{address}?sentinel_password=guard").into()).sentinel_password_file(&of_sentinel);
     until("the node's own password is used", async || own.clone().connect().await.is_ok()).await;
     save(&of_sentinel, "guard\n");
+    let outdated = builder(format!("{address}?sentinel_password=old").into());
+    let error = refusal(outdated.sentinel_password_file(&of_sentinel)).await;
+    assert!(error.contains("the sentinel_password_file is not used"), "{error}");
     gets_a_lock(builder(node.sentinel_password_file(&of_sentinel))).await;
     let redlock = gets_a_lock(with_file).await;
 

@@ -153,6 +153,7 @@ impl Target {
             all_names: Arc::default(),
             directory: None,
             login: source,
+            hides_password_file: has_password && config.client_files.server.is_some(),
             is_sentinel: false,
             appendfsync_always: config.appendfsync_always || appendfsync_always,
             connect_timeout: config.connect_timeout,
@@ -208,7 +209,8 @@ impl Target {
                 database: None,
                 ..config.clone()
             });
-            sentinel.map(|sentinel| Target { is_sentinel: true, ..sentinel })
+            let hides_password_file = has_password && config.client_files.sentinels.is_some();
+            sentinel.map(|sentinel| Target { is_sentinel: true, hides_password_file, ..sentinel })
         };
         let directory = Directory {
             hosts: hosts.iter().map(sentinel).collect::<Result<_, _>>()?,

@@ -25,6 +25,8 @@ pub(crate) struct Target {
     pub(super) directory: Option<Directory>,
     /// Replaces the login in `info` at each connect.
     pub(super) login: Option<LoginSource>,
+    /// The password file of the client does not apply, because this node has its own password.
+    pub(super) hides_password_file: bool,
     /// A Sentinel has other settings for its login than a server.
     pub(super) is_sentinel: bool,
     pub(super) appendfsync_always: bool,
@@ -114,6 +116,12 @@ impl Target {
         };
         match &self.login {
             Some(source) => return source.explain_rejection(password),
+            None if self.hides_password_file => {
+                let file = if self.is_sentinel { "sentinel_password_file" } else { "password_file" };
+                return format!(
+                    "wrong user name or password (the {file} is not used, because the address or the node has its own password: remove that one)"
+                );
+            }
             None if username.trim() != username || password.trim() != password => {
                 "wrong user name or password (one of them begins or ends with whitespace)"
             }
@@ -152,6 +160,10 @@ impl Target {
             None | Some("") => printable(text),
             Some(password) => printable(&text.replace(password, "***")),
         }
+    }
+
+    pub(crate) fn hides_password_file(&self) -> bool {
+        self.hides_password_file
     }
 
     /// Whether the operator states that this server keeps all data when it restarts.
