@@ -99,7 +99,7 @@ impl RedlockBuilder {
     /// * `redis+sentinel://user:password@host1,host2/master/database`, if Sentinels at `host1` and `host2` know the address of the `master`
     /// * `redis+cluster://user:password@host1,host2?votes=3`, with some members of a Redis Cluster. Without `votes=3`, it is only one node
     /// * `redis+cluster://user:password@host1,host2/billing`, to separate some clients from the others. All their keys begin with the hash tag
-    ///   `{billing}`, so the Redis user needs the right `~{billing}*`
+    ///   `{billing}`, so the Redis user needs the ACL permission `~{billing}*`
     ///
     /// In a password, special characters must be percent-encoded: `%40` for `@`, `%2C` for a comma. [`NodeConfig::password`](crate::NodeConfig::password) needs no encoding.
     pub fn nodes(mut self, nodes: impl Into<Nodes>) -> Self {
@@ -111,7 +111,7 @@ impl RedlockBuilder {
 
     /// The first part of every key in Redis: `redlock` by default, which gives `redlock:invoices/42`. Locks in different namespaces are independent.
     ///
-    /// With the empty namespace, the key is the name of the resource. A namespace cannot contain `:`, `#`, `*`, `?`, `[` or `\`, so that the rights to one
+    /// With the empty namespace, the key is the name of the resource. A namespace cannot contain `:`, `#`, `*`, `?`, `[` or `\`, so that the ACL permissions for one
     /// namespace never include another. It can have up to 64 KiB.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.config.namespace = namespace.into();

@@ -187,7 +187,7 @@ fn examine(
                 found(
                     Severity::Notice,
                     format!("no notifications when a lock is released: {reason}"),
-                    "waiting clients ask the nodes every 50 to 100 ms; docs/servers.md lists the rights for notifications",
+                    "waiting clients ask the nodes every 50 to 100 ms; docs/servers.md lists the ACL permissions for notifications",
                 );
             }
             if let Some(contradicting_setting) = contradicting_setting {

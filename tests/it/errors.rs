@@ -106,7 +106,7 @@ async fn evicting_server_refuses_tokens_and_elections_at_once() {
 async fn permanent_refusal_fails_at_once_and_names_the_remedy() {
     for (cause, remedy) in [
         ("LPUSH redlock:job x", "delete the key"),
-        ("ACL SETUSER default -set", "grant the rights listed in docs/servers.md"),
+        ("ACL SETUSER default -set", "grant the ACL permissions listed in docs/servers.md"),
     ] {
         let cluster = Cluster::start(3).await;
         let redlock = promptly(as_default_user(&cluster).connect()).await.expect("all nodes");

@@ -35,14 +35,14 @@ const REFUSALS: [Refusal; 5] = [
         begin: &["ACL SETUSER locks -set"],
         end: &["ACL SETUSER locks +set"],
         reason: "no permissions to run the 'set' command",
-        remedy: "grant the rights listed in docs/servers.md",
+        remedy: "grant the ACL permissions listed in docs/servers.md",
     },
     // A client without this right gets locks, but cannot release them.
     Refusal {
         begin: &["ACL SETUSER locks -del"],
         end: &["ACL SETUSER locks +del"],
         reason: "no permissions to run the 'del' command",
-        remedy: "grant the rights listed in docs/servers.md",
+        remedy: "grant the ACL permissions listed in docs/servers.md",
     },
     // The last one, because a former replica cannot vote for a while.
     Refusal { begin: &["REPLICAOF 127.0.0.1 1"], end: &[], reason: "is a replica", remedy: "master" },

@@ -374,7 +374,7 @@ impl Election {
         async move { observer?.look_once().await }
     }
 
-    /// Reports leader changes, without being a candidate. The Redis user only needs the right to read.
+    /// Reports leader changes, without being a candidate. The Redis user only needs ACL permissions to read.
     ///
     /// # Errors
     ///

@@ -22,7 +22,7 @@ use crate::protocol::fencing::token::FencingToken;
 /// * The first lock in a namespace waits until all nodes are available. If a node restarted recently, it also waits for `max_ttl`.
 /// * All clients of a namespace must use the same nodes in the same order, and the same `max_ttl`. The nodes refuse other clients:
 ///   [`AcquireError::Refused`].
-/// * The Redis user needs the right to call `INFO`.
+/// * The Redis user needs the ACL permission for `INFO`.
 ///
 /// A plain and a fenced mutex on the same resource exclude each other. After [`force_release`](FencedMutex::force_release), the next
 /// holder gets a larger token, so your store can reject the former one.

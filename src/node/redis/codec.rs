@@ -169,7 +169,7 @@ pub(super) enum ScriptCall {
 /// What a client may do with the wait lists of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WaitListAccess<'a> {
-    /// Nothing: the user has no right to them.
+    /// Nothing: the user has no ACL permission for them.
     Forbidden,
     /// It can notify other clients, but cannot be notified itself.
     NotifyOthers,
@@ -579,7 +579,7 @@ fn decode_plain(command: &Command, reply: Wire) -> Answer {
 
 /// Reads the reason from an error of the server. `show` prepares its text for people.
 pub(super) fn refusal(error: &ServerError, show: impl Fn(&str) -> String) -> Refusal {
-    // An error inside a script has no error code, so recognise a missing right by the text of the error.
+    // An error inside a script has no error code, so recognise a missing ACL permission by the text of the error.
     const IN_REDIS: &str = "user executing the script can't";
     const IN_VALKEY: &str = "ACL failure in script";
     let inside = error.details().is_some_and(|text| text.contains(IN_REDIS) || text.contains(IN_VALKEY));

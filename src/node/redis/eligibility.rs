@@ -96,7 +96,7 @@ pub(super) fn persistence() -> Cmd {
 }
 
 /// Returns which setting of the server contradicts `appendfsync_always`. Returns `None` if there is none, or if the
-/// server does not report it. A user without the right to `CONFIG` can still see in `INFO` that there is no log.
+/// server does not report it. A user without the ACL permission for `CONFIG` can still see in `INFO` that there is no log.
 pub(super) fn contradicting_setting(
     info: Option<&InfoDict>,
     config: &Wire,

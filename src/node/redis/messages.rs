@@ -67,7 +67,7 @@ impl Notifications {
         has_messages: bool,
     ) -> (Result<(), NoNotifications>, bool) {
         let mut is_allowed = || match replies.next() {
-            // Only a missing right and an unknown command are permanent errors. A lack of memory, for example, is not.
+            // Only a missing ACL permission and an unknown command are permanent errors. A lack of memory, for example, is not.
             Some(Wire::ServerError(error)) => {
                 !matches!(Refusal::from_code(error.code()), Refusal::NoPermission(_))
                     && !is_unknown_command(&error)

@@ -451,7 +451,7 @@ impl ReplyReader<'_> {
 
     fn process_reply(&mut self, request: CommandRequest, since: Instant, reply: Wire) {
         match decode(&request.command, reply, |text| self.pipeline.link.target.printable(text)) {
-            // The missing right may only concern the wait list, or a proxy may not support two keys. Nothing was
+            // The missing ACL permission may only concern the wait list, or a proxy may not support two keys. Nothing was
             // executed, so try without the list.
             DecodedReply::Answer(NodeAnswer {
                 reply: Answer::Unknown(Unknown::Refused(Refusal::NoPermission(_) | Refusal::Cluster)),

@@ -11,7 +11,7 @@
 //!
 //! * A release was not answered. It is sent first on the next connection.
 //! * The server did not know the script. The command is sent again with the text of the script.
-//! * The Redis user has no right to the wait list. The command is sent again without the list.
+//! * The Redis user has no ACL permission for the wait list. The command is sent again without the list.
 //! * The server refused a batch of commands. They are sent again one by one.
 //!
 //! # Two votes on one master

@@ -164,7 +164,7 @@ impl Refusal {
             Refusal::NoReplicas => "start the missing replicas, or lower min-replicas-to-write",
             Refusal::Busy => "wait for the end of the script, or call SCRIPT KILL",
             Refusal::NoAuth => "correct the login",
-            Refusal::NoPermission(_) => "grant the rights listed in docs/servers.md",
+            Refusal::NoPermission(_) => "grant the ACL permissions listed in docs/servers.md",
             Refusal::WrongType => "delete the key or use another name",
             Refusal::NoScript => "see \"Restricting scripts\" in docs/servers.md",
             Refusal::OtherRules(_) => "use the same settings in all clients, or call reconfigure()",

@@ -63,7 +63,7 @@ impl Link {
         }
     }
 
-    /// Stops using the wait lists of a namespace, because the user has no right to them.
+    /// Stops using the wait lists of a namespace, because the user has no ACL permission for them.
     pub(crate) fn forbid_lists_of(&mut self, namespace: &[u8]) {
         if !self.forbidden_wait_lists.iter().any(|other| **other == *namespace) {
             self.forbidden_wait_lists.push(namespace.into());
@@ -81,7 +81,7 @@ impl Link {
     }
 
     /// Returns for how long clients have known that this server was promoted. The first client that asks this starts the time, and
-    /// stores it on the server. Returns `None` if there is no usable answer, for example because the user has no right to the key.
+    /// stores it on the server. Returns `None` if there is no usable answer, for example because the user has no ACL permission for the key.
     pub(crate) async fn promotion(
         &mut self,
         notifications: &Notifications,
@@ -301,7 +301,7 @@ async fn shake_hands(
     let [.., eval, eval_sha] = &scripts[..] else { return Err(MALFORMED.into()) };
     let only_call = only_call(eval, eval_sha)?;
     let told = |name: &str| info.as_ref().and_then(|info| info.get::<String>(name));
-    // A user without the right to `INFO` may still use `HELLO`, and the other way round.
+    // A user without the ACL permission for `INFO` may still use `HELLO`, and the other way round.
     let role = told("role").or_else(|| field(&hello, "role"));
     let mode = told("redis_mode").or_else(|| told("server_mode")).or_else(|| field(&hello, "mode"));
     let run_id = told("run_id");
