@@ -21,8 +21,8 @@ use crate::protocol::wire::Value;
 /// that case, use [`Mutex::run`](crate::Mutex::run), or wait for `lost` in a `select!`.
 ///
 /// **Do not block the thread while you hold a lock,** for example with [`std::thread::sleep`] or a synchronous database driver. Even if other threads are
-/// idle, tokio may then not renew the lock. Use [`run_blocking`](crate::Mutex::run_blocking), or the feature `blocking`, which has its own thread
-/// for renewals.
+/// idle, tokio may then not renew the lock. Use [`run_blocking`](crate::Mutex::run_blocking), or move the renewals to a thread of the client with
+/// [`own_thread`](crate::RedlockBuilder::own_thread).
 ///
 /// If you drop the guard at the end of `main`, the lock is still released. There are three exceptions: the process is killed, it calls
 /// [`std::process::exit`], or it never drops its tokio runtime. Then the lock ends with its ttl.
