@@ -16,6 +16,10 @@ use crate::protocol::wire::{Answer, NodeAnswer, NodeIndex, Value};
 /// pauses before each attempt, until it sees a holder.
 const MOST_ORDERED_ATTEMPTS: u32 = 8;
 
+/// The limit if a node does not vote, and too few of the others are free. A competitor would have won or rolled back by then, so the key
+/// probably belongs to a holder that is dead or partitioned.
+const MAX_BLOCKED_ATTEMPTS: u32 = 2;
+
 /// After this many ordered attempts, the next node is asked first. The current one may have a key that no client uses any
 /// more: its client has died, or the release was lost.
 const ATTEMPTS_PER_FIRST_NODE: u32 = 3;
@@ -270,7 +274,10 @@ impl Retry {
 
     /// Several clients have split the votes: asks one node first, so that only one of these clients goes on.
     fn after_split(&mut self, seen: &Round, jitter: u64, context: &Context<'_>) -> NextStep {
-        if self.splits == MOST_ORDERED_ATTEMPTS {
+        let is_free = |answer: &&Answer| matches!(answer, Answer::Seen(None) | Answer::OnWaitList(None));
+        let is_blocked = seen.count_missing_votes() > 0
+            && seen.eligible().filter(is_free).count() < context.config.quorum.majority();
+        if self.splits >= if is_blocked { MAX_BLOCKED_ATTEMPTS } else { MOST_ORDERED_ATTEMPTS } {
             return self.pause(None, jitter, context);
         }
         self.splits += 1;

@@ -291,6 +291,9 @@ fn waiter_backs_off_while_the_votes_stay_split() {
                 .for_each(|name| history.simulation.nodes().evict(node, name));
         }
         history.start("waiter", 1, 1, 1..2);
+        history.simulation.run_for(ms(20));
+        let sent = history.commands();
+        assert!(sent <= 18 * history.kind.max_holders() as u64, "{sent} commands to each node at once");
         history.simulation.run_for(secs(3));
         let before = history.commands();
         history.simulation.run_for(secs(5));
