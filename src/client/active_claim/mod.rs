@@ -9,6 +9,7 @@
 
 mod calls;
 mod event_queue;
+mod log;
 mod results;
 mod watching;
 
@@ -28,7 +29,7 @@ use crate::client::registry::{Registered, Registry};
 use crate::monitoring::HoldTimer;
 use crate::node::{Listener, ReplySender, Watcher};
 use crate::protocol::claim::{Claim, WakeTime};
-use crate::protocol::event::{Action, Event, Loss, Notice, Phase, ReleaseOutcome};
+use crate::protocol::event::{Action, Event, Loss, Notice, Phase};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
 use crate::protocol::round::RoundId;
@@ -163,36 +164,6 @@ impl ActiveClaim {
             let Some(mut state) = self.try_lock_state() else { return };
             self.process_queue(&mut state);
             self.unlock_and_log(state);
-        }
-    }
-
-    /// A log subscriber is user code. It may block, or use this client, so it only runs after the unlock.
-    fn unlock_and_log(&self, mut state: MutexGuard<'_, ActiveClaimState>) {
-        let messages = std::mem::take(&mut state.to_log);
-        drop(state);
-        for message in messages {
-            self.log(message);
-        }
-    }
-
-    fn log(&self, message: LogMessage) {
-        let key = &self.key;
-        match message {
-            LogMessage::Acquired => debug!(?key, "lock acquired"),
-            LogMessage::Lost(loss) => {
-                self.end_hold(Some(loss));
-                let last_renewal = lock(&self.state).claim.last_report();
-                let last_renewal = last_renewal.map_or_else(String::new, |report| report.to_string());
-                warn!(?key, ?loss, %last_renewal, "lock lost: {loss}. The holder must stop");
-            }
-            LogMessage::Released(ReleaseOutcome::Expired | ReleaseOutcome::TakenOver)
-                if !self.is_revoked() && self.end_hold(Some(Loss::KeysGone)) =>
-            {
-                warn!(?key, "lock lost: its keys were gone before the release");
-            }
-            LogMessage::Released(outcome) => debug!(?key, ?outcome, "lock released"),
-            LogMessage::HeldLong if self.purpose == Purpose::Leadership => {}
-            LogMessage::HeldLong => warn!(?key, "lock held for ten minutes; hold_at_most can limit this"),
         }
     }
 
