@@ -96,7 +96,7 @@ impl OnceJob {
         }
     }
 
-    /// Runs the job once in each period of at least 1 s. The clocks of the machines may differ by almost 30 s, or half of the period if that is shorter.
+    /// Runs the job once in each period, from 1 s to a million years. The clocks of the machines may differ by almost 30 s, or half of the period if that is shorter.
     ///
     /// Start the job at full periods, as `cron` does: every five minutes means 14:00, 14:05 and so on. Periods are counted in UTC. If your schedule uses the
     /// local time, name the day instead: `.slot("2026-03-29")`. Otherwise, a daily job is skipped on the day on which the clocks are changed.

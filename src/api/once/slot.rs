@@ -15,6 +15,9 @@ const SHORTEST_RECORD: Duration = Duration::from_secs(600);
 /// How long a named slot is recorded.
 const RECORD_OF_NAMED_SLOT: Duration = Duration::from_secs(7 * 24 * 3_600);
 
+/// Redis refuses an expiry that overflows its clock. The slot would never be recorded, and the job would run at each call.
+const MAX_PERIOD: Duration = Duration::from_secs(1_000_000 * 365 * 24 * 3_600);
+
 #[derive(Clone)]
 pub(super) enum Slot {
     Unset,
@@ -26,6 +29,9 @@ impl Slot {
     pub(super) fn check(&self) -> Result<(), SettingsError> {
         match self {
             Slot::Named(name) if !name.is_empty() => Ok(()),
+            Slot::Period(period) if *period > MAX_PERIOD => {
+                Err(SettingsError::new("every", *period, format_args!("at most a million years")))
+            }
             Slot::Period(period) if *period >= Duration::from_secs(1) => Ok(()),
             Slot::Period(period) => Err(SettingsError::new("every", *period, format_args!("at least 1s"))),
             // The caller forgot to set it, or used an unset variable. All later runs would have the same name, and be skipped.
