@@ -41,6 +41,8 @@ pub enum AcquireError {
     #[error("{0}")]
     Held(Box<Held>),
     /// Too few nodes answered, or too many refused the lock for now. The message names the reason and the remedy for each node.
+    ///
+    /// Also if nodes cannot vote for fenced locks until you start another node or call [`bootstrap`](crate::Redlock::bootstrap).
     #[error(fmt = not_granted)]
     NoQuorum(Box<Report>),
     /// No majority is possible until somebody changes something. Trying again does not help. The message names the reason and the remedy for each node.
@@ -61,13 +63,11 @@ pub enum AcquireError {
         report: Box<Report>,
     },
     /// A majority granted the lock, but so late that it had already expired. The network, the nodes or this process are too slow for
-    /// this ttl. Raise [`max_ttl`](crate::RedlockBuilder::max_ttl) in all clients, and then the ttl.
+    /// this ttl, or the future was not polled. A call that waits tries again until its timeout.
     #[error(fmt = too_late)]
     TooLate(Box<Report>),
     /// Too many callers of this client already wait for the resource: see [`max_waiters`](crate::Mutex::max_waiters).
-    #[error(
-        "{max_waiters} callers of this client already wait for the lock: try again later, or raise max_waiters"
-    )]
+    #[error(fmt = full)]
     Full {
         /// The limit.
         max_waiters: usize,
@@ -106,15 +106,15 @@ debug_like_display!(
 );
 
 impl AcquireError {
-    /// Translates the failure of a claim. `delay` is how long the client needs after the nodes can vote again.
-    pub(crate) fn of(failure: AcquireFailure, key: &Key, now: Instant, delay: Duration) -> Self {
+    /// Translates the failure of a claim.
+    pub(crate) fn of(failure: AcquireFailure, key: &Key, now: Instant) -> Self {
         let report = Box::new(failure.report.about(key));
         match failure.reason {
             FailureReason::Held { by } => AcquireError::Held(Box::new(Held::remotely(by, *report))),
             FailureReason::NoQuorum => AcquireError::NoQuorum(report),
             FailureReason::Refused => AcquireError::Refused(report),
             FailureReason::NotReady { at } => {
-                AcquireError::NotReady { ready_in: time_until(at, now, delay), report }
+                AcquireError::NotReady { ready_in: time_until(at, now), report }
             }
             FailureReason::TooLate => AcquireError::TooLate(report),
         }
@@ -413,9 +413,20 @@ fn not_ready(ready_in: &Duration, report: &Report, f: &mut fmt::Formatter<'_>) -
 fn too_late(report: &Report, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     with_report(
         f,
-        "the lock expired before a majority of the nodes had answered: check the network, or raise max_ttl in all clients and then the ttl",
+        "the lock expired before the call could return it, because the nodes answered late or its future was not polled: check the network and this process, or raise max_ttl in all clients and then the ttl",
         Some(report),
     )
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "thiserror passes references")]
+fn full(max_waiters: &usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match max_waiters {
+        0 => f.write_str(
+            "the lock or all permits are in use, and max_waiters is 0, so the call does not wait",
+        )?,
+        _ => write!(f, "{max_waiters} callers of this client already wait for the lock")?,
+    }
+    f.write_str(": try again later, or raise max_waiters")
 }
 
 fn expired(report: &Report, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -494,12 +505,12 @@ pub(crate) fn with_report(f: &mut fmt::Formatter<'_>, what: &str, report: Option
     }
 }
 
-/// The time until `at`, plus `delay`, rounded up to whole milliseconds and never zero. `Duration::MAX` if `at` is unknown.
-fn time_until(at: Instant, now: Instant, delay: Duration) -> Duration {
+/// The time until `at`, rounded up to whole milliseconds and never zero. `Duration::MAX` if `at` is unknown.
+fn time_until(at: Instant, now: Instant) -> Duration {
     if at == Instant::NEVER {
         return Duration::MAX;
     }
-    let millis = (at.since(now) + delay).as_nanos().div_ceil(1_000_000).max(1);
+    let millis = at.since(now).as_nanos().div_ceil(1_000_000).max(1);
     Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
 }
 
@@ -510,12 +521,10 @@ mod tests {
     #[test]
     fn time_until_is_rounded_up_and_never_zero() {
         let at = Instant::from_nanos;
-        for (time, now, delay, millis) in
-            [(5, 9, 0, 1), (1_000_001, 0, 0, 2), (3_000_000, 0, 0, 3), (3_000_000, 0, 2, 5)]
-        {
-            let ready_in = time_until(at(time), at(now), Duration::from_millis(delay));
+        for (time, now, millis) in [(5, 9, 1), (1_000_001, 0, 2), (3_000_000, 0, 3)] {
+            let ready_in = time_until(at(time), at(now));
             assert_eq!(ready_in, Duration::from_millis(millis), "{time} ns at {now} ns");
         }
-        assert_eq!(time_until(Instant::NEVER, at(0), Duration::from_millis(200)), Duration::MAX);
+        assert_eq!(time_until(Instant::NEVER, at(0)), Duration::MAX);
     }
 }

@@ -145,6 +145,40 @@ async fn lost_lock_logs_a_warning_with_its_name_and_the_reason() {
     assert_eq!((heard.with("lock lost"), heard.with("\"redlock:Büro\"")), (2, 1), "{:#?}", heard.all());
 }
 
+#[tokio::test(start_paused = true)]
+async fn lock_lost_in_a_blocked_runtime_blames_this_process() {
+    let heard = Heard::default();
+    let _listening = tracing::subscriber::set_default(heard.clone());
+    let mutex = MemoryNodes::new(3).redlock().mutex("a");
+    // The clock jumps, and no task runs meanwhile.
+    mutex.run(async |_| tokio::time::advance(Duration::from_secs(15)).await).await.expect_err("lost");
+    assert_eq!(heard.with("lock lost: this process did not run for at least 1"), 1, "{:#?}", heard.all());
+    assert_eq!((heard.with("own_thread(true)"), heard.with("no majority")), (1, 0), "{:#?}", heard.all());
+
+    // The lock survives this, so it is not the cause of a later loss.
+    let nodes = MemoryNodes::new(1);
+    let guard = nodes.redlock().mutex("a").acquire().await.expect("free");
+    tokio::time::advance(Duration::from_secs(8)).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    nodes.stop(0);
+    guard.lost().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!((heard.with("own_thread(true)"), heard.with("no majority")), (1, 1), "{:#?}", heard.all());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_that_expires_before_its_call_returns_logs_no_loss() {
+    let heard = Heard::default();
+    let _listening = tracing::subscriber::set_default(heard.clone());
+    let nodes = MemoryNodes::new(1);
+    nodes.delay(0, Duration::from_millis(1));
+    let mut call = std::pin::pin!(nodes.redlock().mutex("a").acquire());
+    assert!(futures::poll!(&mut call).is_pending());
+    tokio::time::sleep(Duration::from_secs(12)).await;
+    let _guard = call.await.expect("it tries again");
+    assert_eq!(heard.with("lock lost"), 0, "{:#?}", heard.all());
+}
+
 /// While a node cannot vote for fenced locks, the client asks it again and again.
 #[tokio::test(start_paused = true)]
 async fn node_that_lost_fencing_tokens_logs_each_problem_once() {

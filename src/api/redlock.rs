@@ -93,7 +93,7 @@ impl Redlock {
         MutexAll::new(names.iter().map(|name| self.mutex(name)).collect())
     }
 
-    /// Creates a semaphore: at most `permits` clients hold one of its permits at the same time. From 1 to 64 permits. No I/O.
+    /// Creates a semaphore: at most `permits` clients hold one of its permits at the same time. From 1 to 256 permits. No I/O.
     ///
     /// **Use the same number in all clients.** Otherwise, the largest number is the limit for all of them.
     pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: usize) -> Semaphore {

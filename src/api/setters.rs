@@ -46,8 +46,8 @@ macro_rules! setters {
 
             /// How many callers of this client can wait for the lock. Further callers get [`Full`](crate::AcquireError::Full) immediately. Unlimited by default.
             ///
-            /// Only callers of this client are counted. Even with 0, a caller waits if another client holds the lock. To never wait, use
-            /// [`try_acquire`](Self::try_acquire).
+            /// Only callers of this client are counted. Even with 0, a caller waits if another client holds the lock, except for a
+            /// [`Semaphore`](crate::Semaphore): it then fails at once if all permits are held. To never wait, use [`try_acquire`](Self::try_acquire).
             pub fn max_waiters(self, most: usize) -> Self {
                 self.edit(|request| request.max_waiters = most)
             }

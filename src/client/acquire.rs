@@ -3,22 +3,23 @@
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::client::active_claim::{ActiveClaim, CheckedLock, Purpose};
+use crate::client::cause::Cause;
 use crate::client::queue::{Full, QueuePosition};
 use crate::client::request::LockRequest;
 use crate::clock::sleep_until;
-use crate::error::{AcquireError, Held};
+use crate::error::AcquireError;
 use crate::monitoring::AcquireTimer;
 use crate::protocol::claim::Claim;
 use crate::protocol::claim::retry::AcquireDeadline;
+use crate::protocol::event::{AcquireFailure, FailureReason};
 use crate::protocol::time::Instant;
-use crate::protocol::wire::Key;
+use crate::protocol::wire::{Command, Key};
 
-/// Why a node cannot vote for fenced locks yet.
-const MARKER_IS_MISSING: &str =
-    "is new, or may have lost fencing tokens in a restart, a failover or a slot migration";
+/// A claim that is polled has its first result within this number of node timeouts: four to prepare a new namespace, one for the
+/// attempt, and one to find the holder.
+const MAX_TIMEOUTS_TO_FIRST_RESULT: u32 = 6;
 
 /// A lock that is acquired, but has not reached the user yet. A drop gives it back.
 pub(crate) struct Hold(Option<Arc<ActiveClaim>>);
@@ -57,37 +58,85 @@ impl LockRequest {
     pub(crate) async fn acquire(&self, deadline: AcquireDeadline) -> Result<Hold, AcquireError> {
         let checked = self.check()?;
         self.call(&checked.key, async {
-            let position = self.wait_for_turn(&checked.key, self.max_waiters, deadline.ends_at()).await?;
-            self.claim(&checked, deadline, position).await
+            let (key, mut max_waiters) = (&checked.key, self.max_waiters);
+            loop {
+                let position = tokio::select! {
+                    biased;
+                    position = self.wait_for_turn(key, max_waiters) => position?,
+                    () = sleep_until(&*self.client.context.clock, deadline.ends_at()) => {
+                        let cause = self.client.queue.cause(key);
+                        let cause = cause.unwrap_or_else(|| Cause::no_answer(&checked.config, self.now()));
+                        return Err(cause.into_error(key, self.now()));
+                    }
+                };
+                match self.claim(&checked, deadline, position).await {
+                    // The lock has expired while this future was not polled. The caller was admitted, so it is not refused now.
+                    Err(AcquireError::TooLate(_)) if self.now() < deadline.ends_at() => {
+                        max_waiters = usize::MAX;
+                    }
+                    result => return result,
+                }
+            }
         })
         .await
     }
 
-    pub(crate) fn try_acquire(&self) -> impl Future<Output = Result<Option<Hold>, AcquireError>> {
-        self.try_acquire_if(|_position| true)
+    /// Acquires the lock if it is free. If another local caller is asking the nodes, its result is the answer.
+    pub(crate) async fn try_acquire(&self) -> Result<Option<Hold>, AcquireError> {
+        let checked = self.check()?;
+        let acquired = self.call(&checked.key, async {
+            loop {
+                if let Some(position) = self.client.queue.try_enter(&checked.key) {
+                    return self.claim(&checked, AcquireDeadline::Once, position).await;
+                }
+                if let Some(cause) = self.wait_for_cause(&checked, Instant::NEVER).await {
+                    return Err(cause.into_error(&checked.key, self.now()));
+                }
+            }
+        });
+        unless_held(acquired.await)
     }
 
     /// Acquires the lock if it is free and, as far as this client knows, no other client waits for it.
     pub(crate) async fn acquire_if_free(&self, deadline: AcquireDeadline) -> Option<Hold> {
+        let checked = self.check().ok()?;
+        let tried = self.call(&checked.key, async {
+            match self.client.queue.try_enter(&checked.key).filter(|position| !position.yields_first()) {
+                Some(position) => self.claim(&checked, AcquireDeadline::Once, position).await,
+                None => Err(Cause::LocalHolder.into_error(&checked.key, self.now())),
+            }
+        });
         tokio::select! {
             biased;
-            tried = self.try_acquire_if(|position| !position.yields_first()) => tried.ok().flatten(),
+            tried = tried => tried.ok(),
             () = sleep_until(&*self.client.context.clock, deadline.ends_at()) => None,
         }
     }
 
-    async fn try_acquire_if(
-        &self,
-        accepts: impl FnOnce(&QueuePosition) -> bool,
-    ) -> Result<Option<Hold>, AcquireError> {
-        let checked = self.check()?;
-        let acquired = self.call(&checked.key, async {
-            match self.client.queue.try_enter(&checked.key).filter(accepts) {
-                Some(position) => self.claim(&checked, AcquireDeadline::Once, position).await,
-                None => Err(AcquireError::Held(Box::new(Held::locally(&checked.key)))),
+    /// Returns why the local callers of a lock do not get it, or `None` if there are none. Waits for their first result.
+    pub(crate) async fn wait_for_cause(&self, lock: &CheckedLock, deadline: Instant) -> Option<Cause> {
+        let (context, CheckedLock { key, config, .. }) = (&self.client.context, lock);
+        let ask_nodes = async {
+            let overdue_at = self.now() + config.node_timeout.saturating_mul(MAX_TIMEOUTS_TO_FIRST_RESULT);
+            sleep_until(&*context.clock, overdue_at).await;
+            // The first caller is not polled, or one after the other gives up early. If the nodes work, they block the lock.
+            let round = context.ask_all(config, &Command::Inspect { key: key.clone() }).await;
+            match FailureReason::of(&round, config.quorum, None) {
+                FailureReason::Held { .. } => Cause::LocalHolder,
+                reason => Cause::Nodes(Arc::new(AcquireFailure { reason, report: round.report(config) })),
             }
-        });
-        unless_held(acquired.await)
+        };
+        tokio::select! {
+            biased;
+            cause = self.client.queue.wait_for_cause(key) => cause,
+            () = sleep_until(&*context.clock, deadline) => Some(Cause::no_answer(config, deadline)),
+            // Boxed, because this is rare, and the future is a part of each try.
+            cause = Box::pin(ask_nodes) => Some(cause),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.client.context.clock.now()
     }
 
     /// Runs a call that acquires the lock. Ends it if the client is shut down, and measures how long it takes.
@@ -107,25 +156,12 @@ impl LockRequest {
     }
 
     /// Waits until no other caller of this client has the lock or asks for it. Fails at once if `most` callers are already waiting.
-    pub(crate) async fn wait_for_turn(
-        &self,
-        key: &Key,
-        most: usize,
-        deadline: Instant,
-    ) -> Result<QueuePosition, AcquireError> {
+    pub(crate) async fn wait_for_turn(&self, key: &Key, most: usize) -> Result<QueuePosition, AcquireError> {
         let LockRequest { client, max_waiters, .. } = self;
         if let Some(position) = client.queue.try_enter(key) {
             return Ok(position);
         }
-        tokio::select! {
-            biased;
-            position = client.queue.enter(key, most) => {
-                position.map_err(|Full| AcquireError::Full { max_waiters: *max_waiters })
-            }
-            () = sleep_until(&*client.context.clock, deadline) => {
-                Err(AcquireError::Held(Box::new(Held::locally(key))))
-            }
-        }
+        client.queue.enter(key, most).await.map_err(|Full| AcquireError::Full { max_waiters: *max_waiters })
     }
 
     /// Asks the nodes for the lock until it is acquired, or until the deadline.
@@ -161,15 +197,7 @@ impl LockRequest {
             recovery,
             position,
         );
-        if let Err(mut failure) = active.acquire().await {
-            failure.report.explain_waits(|node| match is_fenced {
-                true => Some(MARKER_IS_MISSING.into()),
-                false => client.context.nodes[node].why_it_waits(),
-            });
-            // After a restart, a fenced lock needs one more request, which allows the nodes to vote.
-            let delay = if is_fenced { config.node_timeout } else { Duration::ZERO };
-            return Err(AcquireError::of(*failure, key, active.now(), delay));
-        }
+        active.acquire().await.map_err(|cause| cause.into_error(key, active.now()))?;
         // `shutdown` marks the client as closed before it lists the held locks. It may have missed this lock, so release it.
         if client.is_closed() {
             active.abandon();
@@ -185,6 +213,8 @@ impl LockRequest {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures::FutureExt;
 
     use super::*;

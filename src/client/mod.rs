@@ -9,6 +9,7 @@
 //! | `first_connections.rs` | what `connect` waits for |
 //! | `script_check.rs` | finds out whether the nodes run the scripts of a lock |
 //! | `yielding.rs` | how long a busy client lets other clients go first |
+//! | `cause.rs` | why a caller does not get a lock |
 //! | `queue.rs` | callers of one client that want the same lock wait here |
 //! | `renewals.rs` | one task that wakes all held locks when they are due |
 //! | `recovery.rs` | lets nodes vote for fenced locks and elections |
@@ -38,6 +39,7 @@ use crate::protocol::wire::{Command, Key, Signature};
 
 pub(crate) mod acquire;
 pub(crate) mod active_claim;
+pub(crate) mod cause;
 pub(crate) mod context;
 pub(crate) mod first_connections;
 pub(crate) mod observers;

@@ -1,19 +1,21 @@
 //! The local queue. Of all callers of one `Redlock` and its clones, only one at a time asks the nodes for a lock. The
-//! others wait here, in order of arrival.
+//! others wait here, in order of arrival. If they give up, they report the [`Cause`] that the first one has seen.
 //!
 //! A release hands the lock over to the next local caller, and the nodes notify no other client. If other clients are
 //! waiting, such a series ends after `MOST_HAND_OFFS` hand-offs or after `LONGEST_SERIES`. Then the nodes notify one of
 //! them, and the next local caller lets it go first: see `yielding.rs`.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
+use crate::client::cause::Cause;
 use crate::client::yielding::{SHORT_YIELD, Yielding};
 use crate::protocol::wire::Key;
 use crate::sync::lock;
@@ -69,6 +71,12 @@ struct QueueState {
     hand_offs: u32,
     series_began: Option<Instant>,
     yielding: Yielding,
+    /// `None` until the nodes have answered the first of the present callers.
+    cause: Option<Cause>,
+    /// Callers that do not wait for the lock, but for `cause`.
+    observers: Vec<oneshot::Sender<Cause>>,
+    /// See [`QueuePosition::leave_for_next`].
+    left_for_next: Option<Box<dyn Any + Send>>,
 }
 
 impl QueueState {
@@ -179,6 +187,26 @@ impl LocalQueue {
     pub(crate) fn is_taken(&self, key: &Key) -> bool {
         lock(&self.queues).by_key.get(key).is_some_and(|queue| lock(&queue.state).present > 0)
     }
+
+    /// Returns why the callers in the queue do not get the lock, if this is known.
+    pub(crate) fn cause(&self, key: &Key) -> Option<Cause> {
+        lock(&self.queues).by_key.get(key).and_then(|queue| lock(&queue.state).cause.clone())
+    }
+
+    /// Waits until the [`cause`](Self::cause) is known. Returns `None` as soon as the queue is empty.
+    pub(crate) async fn wait_for_cause(&self, key: &Key) -> Option<Cause> {
+        let cause = {
+            let queues = lock(&self.queues);
+            let mut state = lock(&queues.by_key.get(key)?.state);
+            if state.present == 0 || state.cause.is_some() {
+                return state.cause.clone();
+            }
+            let (observer, cause) = oneshot::channel();
+            state.observers.push(observer);
+            cause
+        };
+        cause.await.ok()
+    }
 }
 
 impl Queues {
@@ -199,6 +227,9 @@ impl Queues {
             hand_offs: 0,
             series_began: None,
             yielding,
+            cause: None,
+            observers: Vec::new(),
+            left_for_next: None,
         });
         let queue = Arc::new(CallerQueue { turn: Semaphore::new(1), state });
         self.by_key.insert(key.clone(), queue.clone());
@@ -227,7 +258,38 @@ impl QueuePosition {
             Turn::Now => self.queue.turn.add_permits(1),
             Turn::Over => return,
         }
-        lock(&self.queue.state).present -= 1;
+        let mut state = lock(&self.queue.state);
+        state.present -= 1;
+        if state.present == 0 {
+            state.cause = None;
+            state.observers.clear();
+        }
+    }
+
+    /// Returns the last cause that this caller has shared, or else one of the callers before it.
+    pub(crate) fn cause(&self) -> Option<Cause> {
+        lock(&self.queue.state).cause.clone()
+    }
+
+    /// Tells the callers behind this one why they do not get the lock.
+    pub(crate) fn share(&self, cause: Cause) {
+        let mut state = lock(&self.queue.state);
+        for observer in state.observers.drain(..) {
+            let _ = observer.send(cause.clone());
+        }
+        state.cause = Some(cause);
+    }
+
+    /// Leaves a value for the next caller whose turn it is. If there is none, the value is dropped with the queue.
+    pub(crate) fn leave_for_next(&self, value: Box<dyn Any + Send>) {
+        let former = lock(&self.queue.state).left_for_next.replace(value);
+        drop(former);
+    }
+
+    /// Takes what an earlier caller has [left](Self::leave_for_next).
+    pub(crate) fn inherit<T: Any>(&self) -> Option<Box<T>> {
+        let value = lock(&self.queue.state).left_for_next.take();
+        value?.downcast().ok()
     }
 
     /// Decides whether the next local caller goes first, without a notification to other clients. Call it once for

@@ -11,10 +11,11 @@ use crate::client::context::ClientContext;
 use crate::clock::{Clock, sleep_until};
 use crate::node::{Listener, ReplySender};
 use crate::protocol::claim::attempt::LockKind;
-use crate::protocol::event::Action;
+use crate::protocol::event::{AcquireFailure, Action, FailureReason};
 use crate::protocol::fencing::marker::{Nonce, SharedConfig};
 use crate::protocol::fencing::recovery::{FencingAfterDataLoss, MarkerRecovery, learn_floor};
 use crate::protocol::fencing::token::{FencingToken, Proposer};
+use crate::protocol::report::Report;
 use crate::protocol::round::{Round, RoundId};
 use crate::protocol::settings::{LONGEST_TTL, LockConfig};
 use crate::protocol::text::printable;
@@ -24,7 +25,11 @@ use crate::protocol::wire::{
 };
 use crate::sync::lock;
 
-/// Node recovery for one namespace.
+/// Why a node cannot vote for fenced locks yet.
+const MARKER_IS_MISSING: &str =
+    "is new, or may have lost fencing tokens in a restart, a failover or a slot migration";
+
+/// Node recovery for one namespace. It lives as long as the client, but has a task only while nodes wait.
 pub(crate) struct NodeRecovery {
     /// Weak, because the context owns this value.
     context: Weak<ClientContext>,
@@ -32,6 +37,7 @@ pub(crate) struct NodeRecovery {
     key: Key,
     shared_config: SharedConfig,
     config: Arc<LockConfig>,
+    after_data_loss: FencingAfterDataLoss,
     state: Mutex<RecoveryState>,
     /// Notified after each change of `state`.
     changes: watch::Sender<()>,
@@ -48,6 +54,8 @@ struct RecoveryState {
     wait_is_logged: bool,
     /// It was logged that new tokens are derived from the clocks.
     clock_is_logged: bool,
+    /// [`ask_regularly`] is running.
+    has_task: bool,
 }
 
 /// Only waits that are longer than this are logged.
@@ -96,22 +104,18 @@ impl NodeRecovery {
             key,
             shared_config,
             config: config.clone(),
+            after_data_loss,
             state: Mutex::new(RecoveryState {
                 marker_recovery,
                 proposer,
                 logged,
                 wait_is_logged: false,
                 clock_is_logged: false,
+                has_task: false,
             }),
             changes: watch::Sender::default(),
             progress: Notify::new(),
         })
-    }
-
-    /// Starts the recovery task, and checks all nodes.
-    pub(crate) fn begin(self: &Arc<Self>, context: &ClientContext) {
-        context.runtime.spawn(ask_regularly(Arc::downgrade(self), context.clock.clone()));
-        self.ask_all_nodes();
     }
 
     /// Returns the kind of a new claim in this namespace.
@@ -146,7 +150,7 @@ impl NodeRecovery {
         }
     }
 
-    fn ask_all_nodes(self: &Arc<Self>) {
+    pub(super) fn ask_all_nodes(self: &Arc<Self>) {
         (0..self.config.quorum.nodes()).for_each(|node| self.ask(node));
     }
 
@@ -166,15 +170,70 @@ impl NodeRecovery {
         NodeAnswer { votes_from: Some(votes_from), ..answer }
     }
 
+    /// Adds to the failure of a fenced lock why nodes cannot vote. It stays `NotReady` only if waiting helps.
+    pub(crate) fn explain(&self, failure: &mut AcquireFailure, now: Instant) {
+        failure.report.explain_waits(|_| Some(MARKER_IS_MISSING.into()));
+        if !matches!(failure.reason, FailureReason::NotReady { .. } | FailureReason::NoQuorum) {
+            return;
+        }
+        if let Some(why) = self.why_waiting_does_not_help(&failure.report) {
+            failure.reason = FailureReason::NoQuorum;
+            failure.report.explain_endless_waits(&why.into());
+        } else if let FailureReason::NotReady { at } = &mut failure.reason {
+            // One more request allows the nodes to vote.
+            *at = now.max(*at) + self.config.node_timeout;
+        }
+    }
+
+    /// After its wait, a node must learn the largest token. Returns the remedy if the nodes that answer cannot provide it.
+    fn why_waiting_does_not_help(&self, report: &Report) -> Option<String> {
+        const BOOTSTRAP: &str = "call bootstrap if no client holds a lock";
+        let RecoveryState { marker_recovery, logged, .. } = &*lock(&self.state);
+        if let Some(wrong) = logged.iter().find_map(|logged| logged.wrong_node) {
+            let wrong = &self.config.nodes[wrong];
+            return Some(format!(
+                "the fencing token of {wrong} is far ahead of the clocks: see docs/operations.md"
+            ));
+        }
+        let has_asked_in_vain = logged.iter().any(|logged| logged.lacks_others);
+        let (mut missing, mut voting) = (Vec::new(), 0);
+        for (node, reply) in report.nodes().iter().enumerate() {
+            // An attempt does not wait for the last node, which may only be slower than the others.
+            let is_known =
+                marker_recovery.can_vote(node) || marker_recovery.votes_from(node) < Instant::NEVER;
+            if reply.has_failed() || (reply.after().is_none() && (has_asked_in_vain || !is_known)) {
+                missing.push(reply.address());
+            } else {
+                voting += usize::from(marker_recovery.can_vote(node));
+            }
+        }
+        match self.after_data_loss {
+            _ if voting > self.config.quorum.tolerated_failures() => None,
+            FencingAfterDataLoss::WaitForAll if !missing.is_empty() => Some(format!(
+                "needs all nodes to learn the largest fencing token: start {}, or {BOOTSTRAP}",
+                missing.join(" and ")
+            )),
+            FencingAfterDataLoss::WaitForAll | FencingAfterDataLoss::TrustTheClock => None,
+            FencingAfterDataLoss::WaitForAnOperator => {
+                Some(format!("waits for an operator, because of fencing_after_data_loss: {BOOTSTRAP}"))
+            }
+        }
+    }
+
     fn act(self: &Arc<Self>, act: impl FnOnce(&mut MarkerRecovery, Instant, &mut Vec<Action>)) {
         let Some(context) = self.context.upgrade() else { return };
         let mut actions = Vec::new();
-        let messages = {
+        let (messages, needs_task) = {
             let mut state = lock(&self.state);
             state.marker_recovery.allow_new_from(context.voters.borrow().new_namespaces_from());
             act(&mut state.marker_recovery, context.clock.now(), &mut actions);
-            self.new_log_messages(context.clock.now(), &mut state, &actions)
+            let is_due = state.marker_recovery.wake_at() < Instant::NEVER;
+            let needs_task = is_due && !std::mem::replace(&mut state.has_task, true);
+            (self.new_log_messages(context.clock.now(), &mut state, &actions), needs_task)
         };
+        if needs_task {
+            context.runtime.spawn(ask_regularly(Arc::downgrade(self), context.clock.clone()));
+        }
         self.changes.send_replace(());
         self.progress.notify_waiters();
         // Not under the lock: a log subscriber may block, and a node may answer from within `submit`.
@@ -317,7 +376,7 @@ impl Listener for NodeRecovery {
     }
 }
 
-/// Checks the nodes whenever a check is due. Ends when the client is dropped.
+/// Checks the nodes whenever a check is due. Ends when no check is left, or the client is dropped.
 async fn ask_regularly(recovery: Weak<NodeRecovery>, clock: Arc<dyn Clock>) {
     let Some(mut changes) = recovery.upgrade().map(|recovery| recovery.changes.subscribe()) else {
         return;
@@ -326,7 +385,13 @@ async fn ask_regularly(recovery: Weak<NodeRecovery>, clock: Arc<dyn Clock>) {
         changes.mark_unchanged();
         let wake_at = match recovery.upgrade() {
             Some(recovery) if recovery.context.strong_count() > 0 => {
-                lock(&recovery.state).marker_recovery.wake_at()
+                let mut state = lock(&recovery.state);
+                let wake_at = state.marker_recovery.wake_at();
+                if wake_at == Instant::NEVER {
+                    state.has_task = false;
+                    return;
+                }
+                wake_at
             }
             _ => return,
         };

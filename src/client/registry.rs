@@ -86,7 +86,7 @@ impl<C: Registered> Registry<C> {
             .clone();
         // Not under the lock, because a node may answer from within `submit`.
         if is_new {
-            recovery.begin(context);
+            recovery.ask_all_nodes();
         }
         recovery
     }

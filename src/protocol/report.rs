@@ -37,6 +37,13 @@ impl Report {
         }
     }
 
+    /// Like [`explain_waits`](Self::explain_waits), if the nodes cannot vote until an operator acts.
+    pub(crate) fn explain_endless_waits(&mut self, why: &Arc<str>) {
+        for node in Arc::make_mut(&mut self.nodes).iter_mut().filter(|node| node.waits()) {
+            (node.ready_in, node.waits_because) = (None, Some(why.clone()));
+        }
+    }
+
     /// The nodes, in the configured order.
     pub fn nodes(&self) -> &[NodeReport] {
         &self.nodes
@@ -194,6 +201,11 @@ impl NodeReport {
         !matches!(&self.said, NodeReply::Answer(answer) if !answer.is_not_a_vote())
     }
 
+    /// Returns whether the node is not connected, has timed out or has refused the command.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.unknown().is_some()
+    }
+
     /// Returns whether the node has answered, but cannot vote yet.
     fn waits(&self) -> bool {
         matches!(&self.said, NodeReply::Answer(answer) if answer.votes_from.is_some())
@@ -209,7 +221,7 @@ impl NodeReport {
         self.after
     }
 
-    /// The time until the node can vote, counted from its reply, if it cannot vote yet.
+    /// The time until the node can vote, counted from its reply, if it cannot vote yet and waiting helps.
     pub fn ready_in(&self) -> Option<Duration> {
         self.ready_in
     }

@@ -29,8 +29,11 @@ pub const LONGEST_RESOURCE: usize = 64 * 1024;
 /// Maximum number of resources that are locked together.
 pub const MOST_RESOURCES: usize = 64;
 
+/// Each waiting client polls all permits of a semaphore.
+const MAX_PERMITS: usize = 256;
+
 /// Checked settings of one claim.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockConfig {
     /// Names of the nodes, for reports.
     pub nodes: Arc<[Arc<str>]>,
@@ -125,7 +128,7 @@ impl WaitBy {
 /// let up_to_a_second = Backoff::exponential(Duration::from_millis(10), Duration::from_secs(1));
 /// let always_up_to_100_ms = Backoff::constant(Duration::from_millis(100));
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backoff {
     shortest: Duration,
     longest: Duration,
@@ -354,10 +357,10 @@ pub fn check_resource_count(count: usize) -> Result<(), SettingsError> {
 
 /// Checks the number of permits of a semaphore. A waiting client asks about all of them, so there must not be too many.
 pub fn check_permits(permits: usize) -> Result<(), SettingsError> {
-    if (1..=MOST_RESOURCES).contains(&permits) {
+    if (1..=MAX_PERMITS).contains(&permits) {
         return Ok(());
     }
-    Err(SettingsError::new("permits", permits, format_args!("from 1 to {MOST_RESOURCES}")))
+    Err(SettingsError::new("permits", permits, format_args!("from 1 to {MAX_PERMITS}")))
 }
 
 /// Checks a namespace. `:` and `#` are forbidden because they are separators in key names. The other forbidden characters

@@ -83,7 +83,8 @@ impl MemoryNodes {
     /// Creates nodes that keep all [guarantees](crate#guarantees), like servers in production. Use them to test what your code does when nodes fail.
     /// As with [`seeded`](MemoryNodes::seeded), the same seed repeats a test.
     ///
-    /// The nodes have been running for long, so the first lock needs no wait. They differ from those of [`new`](MemoryNodes::new) in this:
+    /// The nodes have been running for long, so the first lock needs no wait. But the first fenced lock or election in a namespace needs all nodes:
+    /// acquire one before you stop a node, or call [`bootstrap`](Redlock::bootstrap). The nodes differ from those of [`new`](MemoryNodes::new) in this:
     ///
     /// * A node that was stopped or restarted cannot vote until [`max_ttl`](RedlockBuilder::max_ttl) has passed, because it may have lost a lock. Clients get
     ///   [`NotReady`](crate::AcquireError::NotReady) or wait. The [restart protection](crate::RestartProtection) of each client applies.

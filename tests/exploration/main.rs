@@ -6,6 +6,7 @@ mod applications;
 mod guarantees;
 mod processes;
 mod reports;
+mod semaphore_cost;
 #[path = "../harness/size.rs"]
 mod size;
 

@@ -11,6 +11,7 @@ mod acl;
 mod blocking;
 mod busy;
 mod cancel;
+mod causes;
 #[cfg(all(feature = "cli", target_os = "linux"))]
 mod cli;
 mod cluster;

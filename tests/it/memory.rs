@@ -563,8 +563,7 @@ async fn lock_of_an_unpolled_future_ends_with_its_ttl() {
         .release()
         .await
         .expect("held");
-    let told = acquiring.await;
-    assert!(matches!(told, Err(AcquireError::TooLate(_))), "{told:?}");
+    assert!(acquiring.await.expect("it tries again").remaining() > ms(900));
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultPlan, MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, LockHandle, Redlock, RunError, Semaphore, WaitBy};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 const fn ms(millis: u64) -> Duration {
@@ -91,8 +92,8 @@ async fn invalid_semaphore_is_rejected_before_anything_is_sent() {
     let redlock = nodes.redlock();
     (0..3).for_each(|node| nodes.stop(node));
     for (semaphore, message) in [
-        (redlock.semaphore("a", 0), "permits is 0, but must be from 1 to 64"),
-        (redlock.semaphore("a", usize::MAX), "permits is 18446744073709551615, but must be from 1 to 64"),
+        (redlock.semaphore("a", 0), "permits is 0, but must be from 1 to 256"),
+        (redlock.semaphore("a", 257), "permits is 257, but must be from 1 to 256"),
         (redlock.semaphore("", 3), "resource is \"\", but must be at least 1 byte"),
         (redlock.semaphore("a", 3).ttl(Duration::ZERO), "ttl is 0ns, but must be at least 1ms"),
     ] {
@@ -370,6 +371,115 @@ fn callers_of_several_clients_wait_for_similar_times() {
             assert!(p99 < median * 3, "one call in 100 waits for {p99:?}, and half of them for {median:?}");
         });
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_is_as_fast_as_looping_tasks() {
+    let nodes = MemoryNodes::seeded(1, 1);
+    nodes.delay(0, ms(10));
+    let redlock = nodes.redlock();
+    for permits in [16, 100] {
+        let semaphore = redlock.semaphore("a", permits);
+        let jobs = 400;
+        let work = async |tasks: usize| {
+            let start = Instant::now();
+            let task = |semaphore: Semaphore| async move {
+                for _ in 0..jobs / tasks {
+                    semaphore.run(|_| sleep(ms(50))).await.expect("a permit");
+                }
+            };
+            (0..tasks).map(|_| task(semaphore.clone())).collect::<JoinSet<_>>().join_all().await;
+            start.elapsed()
+        };
+        let (looping, backlog) = (work(permits).await, work(jobs).await);
+        println!("{permits} permits: {backlog:?} for a backlog, {looping:?} in loops");
+        assert!(backlog <= looping.mul_f64(1.3), "{permits} permits: {backlog:?}, but {looping:?} in loops");
+        nodes.assert_nothing_left();
+    }
+}
+
+/// Guarantee: Order of waiters
+#[tokio::test(start_paused = true)]
+async fn later_callers_of_a_served_client_do_not_overtake() {
+    let nodes = MemoryNodes::seeded(3, 1);
+    (0..3).for_each(|node| nodes.delay(node, ms(1)));
+    let [holder, busy, lone] = [(); 3].map(|()| nodes.redlock().semaphore("a", 4));
+    let mut guards = join_all((0..4).map(|_| holder.acquire())).await;
+    let mut calls = Vec::new();
+    for semaphore in [&busy, &lone, &busy, &busy] {
+        calls.push(tokio::spawn(semaphore.acquire()));
+        sleep(ms(100)).await;
+    }
+    for served in 1..=4 {
+        guards.pop();
+        // Each waiter polls once in this time.
+        sleep(ms(1_100)).await;
+        let finished: Vec<_> = calls.iter().map(|call| call.is_finished()).collect();
+        assert_eq!(finished, [0, 1, 2, 3].map(|call| call < served));
+    }
+}
+
+/// The waiters of a client pass their claims on. A caller must not get a permit that was requested with other settings.
+#[tokio::test(start_paused = true)]
+async fn waiters_with_different_settings_get_their_own() {
+    let nodes = MemoryNodes::seeded(3, 1);
+    (0..3).for_each(|node| nodes.delay(node, ms(1)));
+    let (holder, redlock) = (nodes.redlock().semaphore("a", 4), nodes.redlock());
+    let mut guards: Vec<_> = join_all((0..4).map(|_| holder.acquire())).await.into_iter().flatten().collect();
+    guards.sort_by_key(|guard| guard.key().into_owned());
+    let settings = [(4, 9_000, "x"), (4, 9_000, "y"), (4, 5_000, "y"), (1, 5_000, "y")];
+    let calls = settings.map(|(permits, ttl, metadata)| {
+        tokio::spawn(redlock.semaphore("a", permits).ttl(ms(ttl)).metadata(metadata).acquire())
+    });
+    let mut served = Vec::new();
+    for (call, (_, ttl, metadata)) in calls.into_iter().zip(settings).take(3) {
+        sleep(ms(100)).await;
+        guards.pop();
+        served.push(call.await.expect("no panic").expect("a permit"));
+        let permit = holder.inspect().await.expect("answered").swap_remove(guards.len());
+        assert_eq!(permit.metadata(), Some(metadata));
+        assert!(
+            permit.expires_in().is_some_and(|left| (ms(ttl - 100)..=ms(ttl)).contains(&left)),
+            "{permit}"
+        );
+    }
+    // The last caller only knows the first permit, which is still held.
+    drop(served);
+    sleep(ms(100)).await;
+    assert_eq!(nodes.keys(0), ["redlock:semaphore:a:1"]);
+}
+
+/// Guarantee: Complete roll-back
+#[tokio::test(start_paused = true)]
+async fn permits_won_for_a_cancelled_waiter_are_released() {
+    let nodes = MemoryNodes::seeded(3, 1);
+    (0..3).for_each(|node| nodes.delay(node, ms(1)));
+    let (holder, semaphore) = (nodes.redlock().semaphore("a", 3), nodes.redlock().semaphore("a", 3));
+    let guards = join_all((0..3).map(|_| holder.acquire())).await;
+    let (mut first, mut second) = (Box::pin(semaphore.acquire()), Box::pin(semaphore.acquire()));
+    timeout(ms(100), join(&mut first, &mut second)).await.expect_err("all permits are held");
+    drop(guards);
+    sleep(ms(10)).await;
+    let guard = first.await.expect("a permit");
+    assert_eq!(nodes.keys(0).len(), 3, "the others are kept for the second caller");
+    drop(second);
+    assert_eq!(nodes.keys(0), [guard.key()]);
+}
+
+/// Guarantee: Limited wait
+#[tokio::test(start_paused = true)]
+async fn default_timeout_of_a_permit_outlasts_a_restart() {
+    let nodes = MemoryNodes::like_production(3, 1);
+    let guard = nodes.redlock().semaphore("a", 1).await.expect("free");
+    let start = Instant::now();
+    let (waited, ()) = join(nodes.redlock().semaphore("a", 1).acquire(), async {
+        sleep(ms(25_000)).await;
+        (0..2).for_each(|node| nodes.restart_empty(node));
+        drop(guard);
+    })
+    .await;
+    let _guard = waited.expect("the nodes can vote again");
+    assert!(start.elapsed() > ms(35_000), "{:?}", start.elapsed());
 }
 
 /// A client that takes permits again and again does not keep others away.

@@ -648,12 +648,12 @@ async fn lock_seen_too_late_by_its_caller_is_released() {
     let nodes = MemoryNodes::new(3);
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let redlock = nodes.redlock();
-    let mutex = redlock.mutex("a").ttl(ms(100));
+    let mutex = redlock.mutex("a").ttl(ms(100)).acquire_timeout(ms(50));
     // The validity ends after 97 ms. After 94 ms, less than the margin is left, which is also too late.
     for late in [94, 200] {
         let mut attempt = Box::pin(mutex.acquire());
         assert!(futures::poll!(&mut attempt).is_pending());
-        // The nodes grant the lock, but the caller is not polled.
+        // The nodes grant the lock, but the caller is not polled until its timeout is over.
         sleep(ms(late)).await;
         let error = attempt.await.expect_err("its validity is over");
         assert!(matches!(error, AcquireError::TooLate(_)), "{late} ms: {error}");
@@ -675,7 +675,7 @@ async fn call_that_returns_too_late_reports_it() {
     let nodes = MemoryNodes::new(3);
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let redlock = nodes.redlock();
-    let mutex = redlock.mutex("a").ttl(ms(100)).renewal(Renewal::Never);
+    let mutex = redlock.mutex("a").ttl(ms(100)).renewal(Renewal::Never).acquire_timeout(ms(150));
 
     let acquired = seen_late(mutex.acquire()).await;
     assert!(matches!(acquired, Err(AcquireError::TooLate(_))), "{acquired:?}");

@@ -5,14 +5,16 @@
 //! 1. **Try.** It tries one permit. If this fails, it asks the nodes which permits are free, and tries those. While permits are free, the callers of
 //!    one client do not wait for each other.
 //! 2. **Wait in the local queue.** If all permits are held, only one caller of each client waits at the nodes.
-//! 3. **Wait for all permits at once,** and keep the first one. If two permits become free at the same moment, the client can get both, and returns
-//!    one of them at once.
+//! 3. **Wait for all permits at once,** with a claim for each, and keep the first one. The next local caller continues the other claims. So
+//!    a job does not cost N new claims, and permits that become free together are acquired together. The last caller rolls them back.
 
 use std::fmt;
+use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::future::{FutureExt, join_all, maybe_done};
+use futures::future::{BoxFuture, FutureExt, join_all, maybe_done};
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::api::lock::guard::Guard;
@@ -20,7 +22,9 @@ use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
 use crate::client::Client;
 use crate::client::acquire::{Hold, unless_held};
-use crate::client::active_claim::CheckedLock;
+use crate::client::active_claim::{ActiveClaim, CheckedLock};
+use crate::client::cause::Cause;
+use crate::client::queue::QueuePosition;
 use crate::client::request::LockRequest;
 use crate::clock::sleep_until;
 use crate::error::{AcquireError, Held, InspectError, SettingsError};
@@ -28,10 +32,16 @@ use crate::protocol::claim::holder::HolderStatus;
 use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::round::Round;
 use crate::protocol::settings::{check_permits, check_resource};
+use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, Key};
+use crate::sync::lock;
 
 /// If the nodes show a free permit, but another client is faster, the call tries the next one. After this many tries, it treats all permits as held.
 const MOST_TRIES: usize = 8;
+
+/// After a failed try, a caller that can wait asks about this number of permits. If all are held, it waits, which also finds free ones.
+/// Otherwise, a burst of N callers would send N² commands.
+const SAMPLE_SIZE: usize = 16;
 
 /// Lets at most N clients work at the same time, over all machines. Created by [`Redlock::semaphore`](crate::Redlock::semaphore).
 ///
@@ -53,6 +63,7 @@ const MOST_TRIES: usize = 8;
 ///   timeout.
 /// * A waiting client can get two permits that become free at the same moment. It returns one of them at once, but
 ///   [`try_acquire`](Semaphore::try_acquire) can return `None` in this moment.
+/// * With [`max_waiters(0)`](Semaphore::max_waiters), `acquire` fails at once with `Full` if all permits are held.
 /// * [`inspect`](Semaphore::inspect) returns a state for each permit.
 /// * [`force_release`](Semaphore::force_release) deletes **all** permits. To free only one, delete its lock: the second permit of `exports`
 ///   is the mutex `semaphore:exports:2`.
@@ -62,8 +73,8 @@ const MOST_TRIES: usize = 8;
 /// **Use the same number in all clients.** If the numbers differ, the largest one is the limit for all clients. To reduce it, restart the clients with the
 /// new number: it is the limit when the last client with the old number has ended.
 ///
-/// Up to 16 permits work well for jobs of any length. With more permits, jobs should take a second or longer, because each waiting client asks about all
-/// permits about once per second.
+/// A semaphore has at most 256 permits, because a waiting client asks about each permit when it begins to wait, about once per second, and
+/// when it ends. Its waiters share this cost if they use the same settings, including the [`metadata`](Semaphore::metadata).
 ///
 /// Permits have no fencing token.
 #[derive(Clone)]
@@ -84,33 +95,7 @@ impl Kind for Semaphore {
     async fn wait(&self) -> Result<Guard, AcquireError> {
         let all = self.check()?;
         let deadline = self.request.deadline()?;
-        let acquired = self.request.call(&all.key, async {
-            let (permits, max_waiters) = (self.permits(&all), self.request.max_waiters);
-            // A caller that tries a permit needs round trips, and one that finds none to try does not. This second queue lets them
-            // enter the local queue in the order of their calls. The first poll takes the place.
-            let arrivals = Key::of_lock(&self.request.namespace, &resource(&self.name, "+"));
-            let mut arrival =
-                pin!(maybe_done(self.request.wait_for_turn(&arrivals, usize::MAX, deadline.ends_at())));
-            arrival.as_mut().now_or_never();
-            let tried = if self.request.client.queue.is_taken(&all.key) {
-                Err(all_held(&all))
-            } else {
-                self.try_permits(&all, &permits, AcquireDeadline::OnceUntil(deadline.ends_at())).await
-            };
-            let is_in_time = self.request.client.context.clock.now() < deadline.ends_at();
-            match tried {
-                Err(AcquireError::Held(_)) if max_waiters == 0 => {
-                    return Err(AcquireError::Full { max_waiters });
-                }
-                Err(_) if max_waiters > 0 && is_in_time => {}
-                result => return result,
-            }
-            arrival.as_mut().await;
-            drop(arrival.take_output());
-            // The caller whose turn it is waits, too, so one caller less can wait for its turn.
-            let _turn = self.request.wait_for_turn(&all.key, max_waiters - 1, deadline.ends_at()).await?;
-            self.wait_for_permits(&permits, deadline).await
-        });
+        let acquired = self.request.call(&all.key, self.acquire_permit(&all, deadline));
         acquired.await.map(Guard::new).map_err(|error| match error {
             AcquireError::Held(last) => {
                 AcquireError::Held(Box::new(Held::all_permits(self.permits, &all.key, &last)))
@@ -121,8 +106,15 @@ impl Kind for Semaphore {
 
     async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
         let all = self.check()?;
-        let permits = self.permits(&all);
-        let tried = self.try_permits(&all, &permits, AcquireDeadline::Once);
+        let tried = async {
+            match self.try_permits(&all, AcquireDeadline::Once).await {
+                Err(None | Some(AcquireError::Held(_))) => {
+                    Err(self.why_none_is_free(&all, Instant::NEVER).await)
+                }
+                Err(Some(error)) => Err(error),
+                Ok(hold) => Ok(hold),
+            }
+        };
         Ok(unless_held(self.request.call(&all.key, tried).await)?.map(Guard::new))
     }
 
@@ -147,106 +139,262 @@ impl Semaphore {
         self.request.check()
     }
 
-    /// Returns the lock of each permit.
-    fn permits(&self, all: &CheckedLock) -> Vec<CheckedLock> {
-        let key =
-            |number: usize| Key::of_lock(&self.request.namespace, &resource(&self.name, &number.to_string()));
-        (1..=self.permits).map(|number| CheckedLock { key: key(number), ..all.clone() }).collect()
+    /// Returns the lock of a permit. `index` begins at 0.
+    fn permit(&self, all: &CheckedLock, index: usize) -> CheckedLock {
+        let resource = resource(&self.name, &(index + 1).to_string());
+        CheckedLock { key: Key::of_lock(&self.request.namespace, &resource), ..all.clone() }
     }
 
-    /// Tries free permits until it has one, or until all are held.
+    fn permits(&self, all: &CheckedLock) -> Vec<CheckedLock> {
+        (0..self.permits).map(|index| self.permit(all, index)).collect()
+    }
+
+    async fn acquire_permit(
+        &self,
+        all: &CheckedLock,
+        deadline: AcquireDeadline,
+    ) -> Result<Hold, AcquireError> {
+        let (request, max_waiters) = (&self.request, self.request.max_waiters);
+        // A caller that tries a permit needs round trips, and one that finds none to try does not. This second queue lets them
+        // enter the local queue in the order of their calls. The first poll takes the place.
+        let arrivals = Key::of_lock(&request.namespace, &resource(&self.name, "+"));
+        let mut arrival = pin!(maybe_done(request.wait_for_turn(&arrivals, usize::MAX)));
+        arrival.as_mut().now_or_never();
+        let mut waiter = Waiter { semaphore: self, all, deadline, failure: None };
+        if !request.client.queue.is_taken(&all.key) {
+            match self.try_permits(all, AcquireDeadline::OnceUntil(deadline.ends_at())).await {
+                Ok(hold) => return Ok(hold),
+                Err(failure) => waiter.failure = failure,
+            }
+        }
+        if max_waiters == 0 {
+            let error = match waiter.failure {
+                None | Some(AcquireError::Held(_)) => self.why_none_is_free(all, deadline.ends_at()).await,
+                Some(error) => error,
+            };
+            return Err(if is_held(&error) { AcquireError::Full { max_waiters } } else { error });
+        }
+        if let Some(AcquireError::NotReady { ready_in, .. }) = waiter.failure {
+            waiter.deadline.extend_for_restarts(ready_in);
+        }
+        let turn = async {
+            arrival.as_mut().await;
+            drop(arrival.take_output());
+            // The caller whose turn it is waits, too, so one caller less can wait for its turn.
+            request.wait_for_turn(&all.key, max_waiters - 1).await
+        };
+        let turn = waiter.until_deadline(turn).await??;
+        waiter.wait_for_permits(turn).await
+    }
+
+    /// Tries free permits until it has one, or until all are held. Fails with `None` if there was no permit to try.
     async fn try_permits(
         &self,
         all: &CheckedLock,
-        permits: &[CheckedLock],
         deadline: AcquireDeadline,
-    ) -> Result<Hold, AcquireError> {
+    ) -> Result<Hold, Option<AcquireError>> {
         // Clients begin with different permits. Otherwise, they would all compete for the first one.
-        let begin = self.request.client.context.entropy.draw().jitter % permits.len() as u64;
-        let (later, first) =
-            permits.split_at(usize::try_from(begin).expect("less than the number of permits"));
-        let permits: Vec<&CheckedLock> = first.iter().chain(later).collect();
-        let mut free = permits.clone();
-        for _ in 0..MOST_TRIES {
-            let next = free.iter().find_map(|permit| {
-                let position = self.request.client.queue.try_enter(&permit.key)?;
-                // As for a mutex, only `try_acquire` overtakes a client that was just notified.
-                let may_try = deadline == AcquireDeadline::Once || !position.yields_first();
-                may_try.then_some((permit, position))
-            });
-            let Some((permit, position)) = next else { break };
-            match self.request.claim(permit, deadline, position).await {
-                Err(AcquireError::Held(_)) => {}
-                result => return result,
+        let begin = self.request.client.context.entropy.draw().jitter % self.permits as u64;
+        let begin = usize::try_from(begin).expect("less than the number of permits");
+        let permits = || (begin..self.permits).chain(0..begin).map(|index| self.permit(all, index));
+        let enter = |permit: CheckedLock| {
+            let position = self.request.client.queue.try_enter(&permit.key)?;
+            // As for a mutex, only `try_acquire` overtakes a client that was just notified.
+            let may_try = deadline == AcquireDeadline::Once || !position.yields_first();
+            may_try.then_some((permit, position))
+        };
+        let can_wait = deadline != AcquireDeadline::Once && self.request.max_waiters == usize::MAX;
+        let sample_size = if can_wait { SAMPLE_SIZE } else { self.permits };
+        let (mut next, mut failure) = (permits().find_map(enter), None);
+        for tries in 1..=MOST_TRIES {
+            let Some((permit, position)) = next.take() else { break };
+            match self.request.claim(&permit, deadline, position).await {
+                Err(held @ AcquireError::Held(_)) => failure = Some(held),
+                result => return result.map_err(Some),
             }
-            free = self.find_free(&permits, deadline).await;
+            if tries < MOST_TRIES {
+                let others = permits().filter(|permit| !self.request.client.queue.is_taken(&permit.key));
+                next = self.find_free(others.take(sample_size), deadline).await.into_iter().find_map(enter);
+            }
         }
-        Err(all_held(all))
+        Err(failure)
     }
 
-    /// Asks the nodes about all permits at the same time. Returns those that no client holds, and those whose state is unknown: an attempt then shows the
+    /// Other local callers hold the permits that a try has skipped, or ask for them. "All permits are held" is only true if none of
+    /// these callers sees another problem.
+    async fn why_none_is_free(&self, all: &CheckedLock, deadline: Instant) -> AcquireError {
+        let permits = self.permits(all);
+        let causes =
+            join_all(permits.iter().map(|permit| self.request.wait_for_cause(permit, deadline))).await;
+        let errors = causes.into_iter().flatten().map(|cause| cause.into_error(&all.key, self.request.now()));
+        most_telling(errors).unwrap_or_else(|| AcquireError::Held(Box::new(Held::locally(&all.key))))
+    }
+
+    /// Asks the nodes about these permits at the same time. Returns those that no client holds, and those whose state is unknown: an attempt then shows the
     /// reason.
-    async fn find_free<'a>(
+    async fn find_free(
         &self,
-        permits: &[&'a CheckedLock],
+        permits: impl Iterator<Item = CheckedLock>,
         deadline: AcquireDeadline,
-    ) -> Vec<&'a CheckedLock> {
+    ) -> Vec<CheckedLock> {
         let context = &self.request.client.context;
-        let asked = permits.iter().filter(|permit| !self.request.client.queue.is_taken(&permit.key)).map(
-            |permit| async move {
-                let CheckedLock { key, config, .. } = permit;
-                let status = |round: &Round| HolderStatus::of(round, config.quorum);
-                let question = |_| Command::Inspect { key: key.clone() };
-                let is_known = |round: &Round| status(round) != HolderStatus::Pending;
-                let round = context.ask_until(config, question, is_known).await;
-                (!matches!(status(&round), HolderStatus::Held { .. })).then_some(*permit)
-            },
-        );
+        let asked = permits.map(|permit| async move {
+            let CheckedLock { key, config, .. } = &permit;
+            let status = |round: &Round| HolderStatus::of(round, config.quorum);
+            let question = |_| Command::Inspect { key: key.clone() };
+            let is_known = |round: &Round| status(round) != HolderStatus::Pending;
+            let round = context.ask_until(config, question, is_known).await;
+            (!matches!(status(&round), HolderStatus::Held { .. })).then_some(permit)
+        });
         tokio::select! {
             biased;
             free = join_all(asked) => free.into_iter().flatten().collect(),
             () = sleep_until(&*context.clock, deadline.ends_at()) => Vec::new(),
         }
     }
+}
 
-    /// Waits for all permits at the same time, and keeps the first one. The other claims are dropped, which rolls them back.
-    async fn wait_for_permits(
-        &self,
-        permits: &[CheckedLock],
-        deadline: AcquireDeadline,
-    ) -> Result<Hold, AcquireError> {
-        let mut waits: FuturesUnordered<_> =
-            permits.iter().map(|permit| self.wait_for_permit(permit, deadline)).collect();
-        let mut reason: Option<AcquireError> = None;
-        while let Some(result) = waits.next().await {
-            let error = match result {
-                Ok(hold) => return Ok(hold),
-                Err(error) => error,
-            };
-            // The answer "all permits are held" is only true if no permit has another problem.
-            if reason.as_ref().is_none_or(|known| matches!(known, AcquireError::Held(_))) {
-                reason = Some(error);
+/// A call that waits for a permit.
+struct Waiter<'a> {
+    semaphore: &'a Semaphore,
+    all: &'a CheckedLock,
+    deadline: AcquireDeadline,
+    /// What this call has seen last.
+    failure: Option<AcquireError>,
+}
+
+impl Waiter<'_> {
+    /// The claims serve several callers, so they have no deadline of their own.
+    async fn until_deadline<T>(&mut self, future: impl Future<Output = T>) -> Result<T, AcquireError> {
+        let (request, mut future) = (&self.semaphore.request, pin!(future));
+        loop {
+            let end = self.deadline.ends_at();
+            tokio::select! {
+                biased;
+                () = sleep_until(&*request.client.context.clock, end) => self.update_failure(),
+                output = &mut future => return Ok(output),
+            }
+            if let Some(AcquireError::NotReady { .. }) = self.failure {
+                self.deadline.extend_for_restarts(Duration::MAX);
+            }
+            if self.deadline.ends_at() == end {
+                let no_answer = || Cause::no_answer(&self.all.config, end).into_error(&self.all.key, end);
+                return Err(self.failure.take().unwrap_or_else(no_answer));
             }
         }
-        Err(reason.expect("at least one permit"))
     }
 
-    async fn wait_for_permit(
-        &self,
-        permit: &CheckedLock,
-        deadline: AcquireDeadline,
-    ) -> Result<Hold, AcquireError> {
-        let position = match self.request.client.queue.try_enter(&permit.key) {
-            Some(position) => position.behind_others(),
-            // A caller of this client holds the permit, and hands it over.
-            None => self.request.wait_for_turn(&permit.key, usize::MAX, deadline.ends_at()).await?,
-        };
-        self.request.claim(permit, deadline, position).await
+    /// Reads what the local callers of the permits see now. A refusal stays, because its claim has ended.
+    fn update_failure(&mut self) {
+        let Waiter { semaphore, all, .. } = *self;
+        let LockRequest { client, .. } = &*semaphore.request;
+        let causes = semaphore.permits(all).into_iter().filter_map(|permit| client.queue.cause(&permit.key));
+        let seen = most_telling(causes.map(|cause| cause.into_error(&all.key, semaphore.request.now())));
+        if seen.is_some() && !matches!(self.failure, Some(AcquireError::Refused(_))) {
+            self.failure = seen;
+        }
+    }
+
+    async fn wait_for_permits(mut self, position: QueuePosition) -> Result<Hold, AcquireError> {
+        let mut turn = Turn { claims: position.inherit(), position };
+        if turn.claims.as_ref().is_some_and(|claims| !claims.serve(self.semaphore, self.all)) {
+            self.update_failure();
+            turn.claims = None;
+        }
+        let claims = turn.claims.get_or_insert_with(|| Box::new(Claims::new(self.semaphore, self.all)));
+        claims.begin_turn();
+        loop {
+            let next = self.until_deadline(claims.running.next()).await?;
+            let Some((index, result)) = next else {
+                return Err(self.failure.expect("each claim has failed"));
+            };
+            match result {
+                // The permit has expired while no caller polled its claim.
+                Err(AcquireError::TooLate(_)) => claims.start(index, false),
+                result => {
+                    claims.ended.push(index);
+                    match result {
+                        Ok(hold) => return Ok(hold),
+                        Err(error) => self.failure = Some(error),
+                    }
+                }
+            }
+        }
     }
 }
 
-fn all_held(all: &CheckedLock) -> AcquireError {
-    AcquireError::Held(Box::new(Held::locally(&all.key)))
+/// The turn of a caller to poll the claims. However it ends, the next caller continues them.
+struct Turn {
+    position: QueuePosition,
+    claims: Option<Box<Claims>>,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if let Some(claims) = self.claims.take() {
+            self.position.leave_for_next(claims);
+        }
+    }
+}
+
+/// A claim for each permit. A drop rolls them back.
+struct Claims {
+    semaphore: Semaphore,
+    permits: Vec<CheckedLock>,
+    /// Each returns the index of its permit.
+    running: FuturesUnordered<BoxFuture<'static, (usize, Result<Hold, AcquireError>)>>,
+    ended: Vec<usize>,
+}
+
+impl Claims {
+    fn new(semaphore: &Semaphore, all: &CheckedLock) -> Self {
+        let (running, permits) = (FuturesUnordered::new(), semaphore.permits(all));
+        let claims = Claims { semaphore: semaphore.clone(), permits, running, ended: Vec::new() };
+        (0..semaphore.permits).for_each(|index| claims.start(index, true));
+        claims
+    }
+
+    /// Returns whether the claims have the settings of this caller.
+    fn serve(&self, semaphore: &Semaphore, all: &CheckedLock) -> bool {
+        let CheckedLock { signature, config, .. } = &self.permits[0];
+        (self.permits.len(), &self.semaphore.request.group, signature, config)
+            == (semaphore.permits, &semaphore.request.group, &all.signature, &all.config)
+    }
+
+    /// The place in the wait lists belonged to the former caller. Telling the nodes at once would cost N commands for each job, so
+    /// they learn the new place with the next poll.
+    fn begin_turn(&mut self) {
+        let waiting: Vec<_> = {
+            let waiting = lock(&self.semaphore.request.client.claims.waiting);
+            self.permits.iter().filter_map(|permit| waiting.get(&permit.key)?.upgrade()).collect()
+        };
+        waiting.iter().for_each(ActiveClaim::requeue);
+        std::mem::take(&mut self.ended).into_iter().for_each(|index| self.start(index, false));
+    }
+
+    /// If the permit `is_held`, an attempt would fail, so the claim begins by joining the wait lists.
+    fn start(&self, index: usize, is_held: bool) {
+        let (request, permit) = (self.semaphore.request.clone(), self.permits[index].clone());
+        let claim = async move {
+            let position = match request.client.queue.try_enter(&permit.key) {
+                Some(position) if is_held => position.behind_others(),
+                Some(position) => position,
+                // A caller of this client holds the permit, and hands it over.
+                None => request.wait_for_turn(&permit.key, usize::MAX).await?,
+            };
+            request.claim(&permit, AcquireDeadline::Until(Instant::NEVER), position).await
+        };
+        self.running.push(Box::pin(claim.map(move |result| (index, result))));
+    }
+}
+
+fn is_held(error: &AcquireError) -> bool {
+    matches!(error, AcquireError::Held(_))
+}
+
+/// Prefers a problem to a held permit, and the replies of the nodes to a local holder.
+fn most_telling(errors: impl Iterator<Item = AcquireError>) -> Option<AcquireError> {
+    errors.min_by_key(|error| (is_held(error), error.report().is_none()))
 }
 
 /// The name of the lock of a permit. The number comes last, so two semaphores never have the same lock.

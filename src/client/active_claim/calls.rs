@@ -9,8 +9,10 @@ use std::time::Duration;
 use crate::client::active_claim::ActiveClaim;
 use crate::client::active_claim::results::{Results, WaitingExtension};
 use crate::client::active_claim::watching::Watching;
+use crate::client::cause::Cause;
 use crate::client::queue::QueuePosition;
 use crate::clock::sleep_until;
+use crate::protocol::claim::retry::LONGEST_SLEEP;
 use crate::protocol::event::{AcquireFailure, Event, ExtensionFailure, FailureReason, Phase, ReleaseOutcome};
 use crate::protocol::report::Report;
 use crate::protocol::time::{Instant, Ttl};
@@ -22,7 +24,7 @@ impl ActiveClaim {
     /// # Cancel safety
     ///
     /// If the future is dropped, the claim rolls back its attempt.
-    pub(crate) async fn acquire(self: &Arc<Self>) -> Result<(), Box<AcquireFailure>> {
+    pub(crate) async fn acquire(self: &Arc<Self>) -> Result<(), Cause> {
         let mut abandon = AbandonOnDrop(Some(self));
         // The first tick starts the first attempt.
         self.handle(Event::Tick);
@@ -34,7 +36,7 @@ impl ActiveClaim {
         }
         if self.has_ended() || now >= self.valid_until() {
             let report = self.acquire_report().expect("an acquired lock has a report");
-            return Err(Box::new(AcquireFailure { reason: FailureReason::TooLate, report }));
+            return Err(Cause::Nodes(Arc::new(AcquireFailure { reason: FailureReason::TooLate, report })));
         }
         self.schedule_renewals(now);
         abandon.0 = None;
@@ -51,6 +53,11 @@ impl ActiveClaim {
                 position.record_turn(yielded_for, state.claim.has_met_others());
             }
         });
+    }
+
+    /// Moves the claim to the end of the wait lists, with its next poll.
+    pub(crate) fn requeue(self: &Arc<Self>) {
+        self.with_state(|state| state.claim.requeue(self.now()));
     }
 
     /// Waits until the lock is lost or released.
@@ -166,6 +173,26 @@ impl ActiveClaim {
         if !self.with_state(|state| std::mem::replace(&mut state.release_requested, true)) {
             self.revoke();
         }
+    }
+
+    /// The keys of a released lock stay for `linger`, and their expiry notifies no waiter. So this does it, unless the waiters
+    /// poll earlier anyway.
+    pub(super) fn notify_after_linger(&self, linger: Ttl) {
+        if linger == Ttl::ZERO || linger.as_duration() >= LONGEST_SLEEP {
+            return;
+        }
+        let expired_at = self.now() + self.config.longest_life(linger);
+        let (key, clock) = (self.key.clone(), self.context.clock.clone());
+        let (context, claims) = (Arc::downgrade(&self.context), Arc::downgrade(&self.claims));
+        self.context.runtime.spawn(async move {
+            sleep_until(&*clock, expired_at).await;
+            // A local waiter would lose its place in the wait lists.
+            if let Some((context, claims)) = context.upgrade().zip(claims.upgrade())
+                && !lock(&claims.waiting).contains_key(&key)
+            {
+                context.notify_another(&key);
+            }
+        });
     }
 
     /// Registers the claim for renewals: their task wakes it from now on.

@@ -8,6 +8,7 @@
 //! 5. `Results::record` stores results, and the caller that waits for them is woken.
 
 mod calls;
+mod causes;
 mod event_queue;
 mod log;
 mod results;
@@ -16,6 +17,7 @@ mod watching;
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError, Weak};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -34,7 +36,7 @@ use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
 use crate::protocol::round::RoundId;
 use crate::protocol::settings::LockConfig;
-use crate::protocol::time::Instant;
+use crate::protocol::time::{Instant, Ttl};
 use crate::protocol::wire::{Command, Key, NodeAnswer, NodeIndex, Signature, Value};
 use crate::sync::lock;
 
@@ -100,6 +102,10 @@ struct ActiveClaimState {
     /// The claim is counted as one that is being extended.
     is_extending: bool,
     watching: Watching,
+    /// The longest delay of a due step since the last renewal.
+    stall: Duration,
+    /// How long the keys stay after the release, because of `hold_at_least`.
+    linger: Ttl,
     to_log: Vec<LogMessage>,
 }
 
@@ -135,6 +141,8 @@ impl ActiveClaim {
                 next_wake_at: None,
                 is_extending: false,
                 watching: Watching::No,
+                stall: Duration::ZERO,
+                linger: Ttl::ZERO,
                 to_log: Vec::new(),
             }),
             held: OnceLock::new(),
@@ -190,7 +198,7 @@ impl ActiveClaim {
     }
 
     fn process_event(self: &Arc<Self>, state: &mut ActiveClaimState, event: Event) {
-        let now = self.now();
+        let (now, phase) = (self.now(), state.claim.phase());
         let mut actions = take_action_buffer();
         state.claim.handle(now, event, &mut || self.context.entropy.draw(), &mut actions);
         // Shorten the validity before sending: after a release is sent, another client can acquire the lock.
@@ -202,9 +210,15 @@ impl ActiveClaim {
             let Action::Send { node, round, command } = action else { continue };
             self.send(state, node, round, command);
         }
-        // Before `publish`, which can drop `position`.
+        // Before `publish`, which can drop `position`, and overwrites the former times.
+        match phase {
+            Phase::Claiming => self.share_cause(state, &actions, now),
+            Phase::Held => self.measure_stall(state, now),
+            Phase::Lost | Phase::Over => {}
+        }
         if let (Some(others_wait), Some(position)) = (others_wait(&actions), &state.position) {
             position.record_waiters(others_wait);
+            self.notify_after_linger(state.linger);
         }
         // Extend the validity before waking callers, so that they see it.
         let mut wake = self.publish(state, now);
@@ -231,6 +245,9 @@ impl ActiveClaim {
             lock(&self.claims.waiting).insert(self.key.clone(), Arc::downgrade(self));
         }
         let is_observed = self.purpose == Purpose::Leadership && matches!(command, Command::Release { .. });
+        if let Command::Release { linger, .. } = command {
+            state.linger = linger;
+        }
         self.context.nodes[node].submit(command, ReplySender::new(self.clone(), round, node));
         if is_observed {
             self.wake_observers();

@@ -2,13 +2,14 @@
 
 use std::sync::Mutex;
 
-use crate::protocol::event::{AcquireFailure, ExtensionFailure, Loss, Notice, ReleaseOutcome, Ticket};
+use crate::client::cause::Cause;
+use crate::protocol::event::{ExtensionFailure, Loss, Notice, ReleaseOutcome, Ticket};
 use crate::protocol::report::Report;
 use crate::sync::lock;
 
 #[derive(Default)]
 pub(super) struct Results {
-    pub(super) acquired: Option<Result<(), Box<AcquireFailure>>>,
+    pub(super) acquired: Option<Result<(), Cause>>,
     /// The calls of `extend` that still wait, and their results.
     extensions: Vec<(Ticket, Option<Result<(), ExtensionFailure>>)>,
     tickets: u64,
@@ -31,7 +32,8 @@ impl Results {
                 to_log.push(LogMessage::Acquired);
                 self.acquired = Some(Ok(()));
             }
-            Notice::Failed(failure) => self.acquired = Some(Err(Box::new(failure))),
+            // `share_cause` has stored the result.
+            Notice::Failed(_) => {}
             Notice::Extended(ticket, result) => {
                 // If the caller no longer waits, the result is dropped.
                 if let Some(extension) = self.extension(ticket) {

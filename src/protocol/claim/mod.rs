@@ -31,8 +31,8 @@ use self::held::HeldLock;
 use self::holder::HolderStatus;
 use self::retry::{AcquireDeadline, InspectReason, NextStep, Retry};
 use crate::protocol::event::{
-    Action, Context, Event, ExtensionFailure, FailureReason, Loss, Notice, Phase, RandomNumbers,
-    ReleaseOutcome, Ticket,
+    AcquireFailure, Action, Context, Event, ExtensionFailure, FailureReason, Loss, Notice, Phase,
+    RandomNumbers, ReleaseOutcome, Ticket,
 };
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::quorum::Decision;
@@ -207,6 +207,21 @@ impl Claim {
 
     pub fn phase(&self) -> Phase {
         self.progress.phase()
+    }
+
+    /// Returns when the claim gives up, unless it has the lock by then.
+    pub fn gives_up_at(&self) -> Instant {
+        self.progress.retry.ends_at()
+    }
+
+    /// Returns why the last complete attempt or inspection did not get the lock.
+    pub fn last_failure(&self) -> Option<AcquireFailure> {
+        self.progress.retry.last_failure(&self.config)
+    }
+
+    /// From its next inspection on, the claim has the place in the wait lists of one that begins to wait now.
+    pub fn requeue(&mut self, now: Instant) {
+        self.progress.retry.requeue(now);
     }
 
     /// Returns the end of the validity. `None` before the lock is acquired, and after its release.

@@ -183,6 +183,14 @@ impl Retry {
         self.last_failure.take().map_or(interrupted, |last| *last).report(config)
     }
 
+    pub(super) fn last_failure(&self, config: &LockConfig) -> Option<AcquireFailure> {
+        self.last_failure.as_ref().map(|failure| failure.report(config))
+    }
+
+    pub(super) fn requeue(&mut self, now: Instant) {
+        self.wait_lists.since = self.wait_lists.since.map(|_| now);
+    }
+
     pub(super) fn note_failed_attempt(&mut self) {
         self.count_failure();
         self.wait_lists.notification_failed |= !self.wait_lists.notified_by.is_empty();
@@ -412,9 +420,9 @@ impl Failure {
         Failure { reason: FailureReason::of(&votes, quorum, by), votes }
     }
 
-    fn report(self, config: &LockConfig) -> AcquireFailure {
+    fn report(&self, config: &LockConfig) -> AcquireFailure {
         // Late answers may have changed the reason.
-        let reason = match self.reason {
+        let reason = match self.reason.clone() {
             FailureReason::TooLate => FailureReason::TooLate,
             FailureReason::Held { by } => FailureReason::of(&self.votes, config.quorum, by),
             FailureReason::NoQuorum | FailureReason::Refused | FailureReason::NotReady { .. } => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{join, join3};
 use redlock_quorum::testing::{Exploration, FaultKind, Process, Simulation};
-use redlock_quorum::{Redlock, RestartProtection, RunError};
+use redlock_quorum::{AcquireError, Redlock, RestartProtection, RunError};
 use tokio::time::{sleep, timeout};
 
 use super::kinds::{Call, KINDS, Kind, Lock, is_closed};
@@ -222,6 +222,12 @@ impl Caller<'_> {
         match (&result, current.take()) {
             (None, Some(hold)) => hold.end(),
             (Some(Ok(true)), Some(hold)) => ledger.succeed(call, &hold),
+            // A new namespace also lets fenced locks wait.
+            (Some(Err(RunError::Acquire(error @ AcquireError::NotReady { .. }))), _)
+                if kind != Kind::Fenced =>
+            {
+                assert!(ledger.restarted(Duration::ZERO, false) > 0, "no node has restarted: {error}");
+            }
             _ => {}
         }
         result

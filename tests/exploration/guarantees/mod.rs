@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use crate::size::sized;
 
+mod causes;
 mod faults;
 mod kinds;
 mod ledger;

@@ -1,0 +1,53 @@
+//! Tells the caller of a claim, and the local callers behind it, why they do not get the lock.
+
+use std::sync::Arc;
+
+use crate::client::active_claim::{ActiveClaim, ActiveClaimState};
+use crate::client::cause::Cause;
+use crate::protocol::event::{AcquireFailure, Action, FailureReason, Notice};
+use crate::protocol::time::Instant;
+use crate::sync::lock;
+
+impl ActiveClaim {
+    /// Must be called after each event until the lock is acquired, and before the turn passes to the next caller.
+    pub(super) fn share_cause(&self, state: &ActiveClaimState, actions: &[Action], now: Instant) {
+        let Some(position) = &state.position else { return };
+        let notice = actions.iter().find_map(|action| match action {
+            Action::Tell(notice) => Some(notice),
+            Action::Send { .. } => None,
+        });
+        match notice {
+            Some(Notice::Won) => position.share(Cause::LocalHolder),
+            Some(Notice::Failed(failure)) => {
+                let own = self.explain(failure.clone(), now);
+                let cause = if now >= state.claim.gives_up_at() {
+                    // An attempt that the timeout has interrupted shows less than the last complete one, even of an earlier caller.
+                    let is_asked = failure.report.nodes().iter().any(|node| node.after().is_some());
+                    let own = || if is_asked { own } else { Cause::no_answer(&self.config, now) };
+                    position.cause().unwrap_or_else(own)
+                } else {
+                    // A refusal can depend on the kind of the lock, so each caller gets its own.
+                    if failure.reason != FailureReason::Refused {
+                        position.share(own.clone());
+                    }
+                    own
+                };
+                lock(&self.results).acquired = Some(Err(cause));
+            }
+            _ => {
+                if let Some(failure) = state.claim.last_failure() {
+                    position.share(self.explain(failure, now));
+                }
+            }
+        }
+    }
+
+    /// Adds why nodes cannot vote yet.
+    fn explain(&self, mut failure: AcquireFailure, now: Instant) -> Cause {
+        match &self.recovery {
+            Some(recovery) => recovery.explain(&mut failure, now),
+            None => failure.report.explain_waits(|node| self.context.nodes[node].why_it_waits()),
+        }
+        Cause::Nodes(Arc::new(failure))
+    }
+}
