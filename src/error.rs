@@ -300,7 +300,8 @@ pub enum RunError {
     /// The lock was lost during the work. The work was stopped at an `.await` and may be half done, or it has ended, but the lock
     /// had expired or its keys were gone by then.
     ///
-    /// The log message `lock lost` names the lock, and says why it was lost. It has the target `redlock_quorum`.
+    /// The log message `lock lost` names the lock, and says why it was lost. It has the target `redlock_quorum`. A lock that
+    /// [`shutdown`](crate::Redlock::shutdown) has ended is not logged: that call returns its key.
     #[error(
         "the lock was lost during the work, which may be half done: the log message \"lock lost\" names the lock and the reason"
     )]

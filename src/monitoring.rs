@@ -52,7 +52,7 @@ pub(crate) fn describe_metrics() {
         );
         describe_counter!("redlock_lost_total", "Locks that were lost before their release.");
         describe_gauge!("redlock_node_connected", "1 if this process is connected to the node, otherwise 0.");
-        describe_gauge!("redlock_node_can_vote", "1 if the node can vote for locks, otherwise 0.");
+        describe_gauge!("redlock_node_can_vote", "1 if the node can vote for plain locks, otherwise 0.");
     }
 }
 

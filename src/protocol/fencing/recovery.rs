@@ -55,7 +55,7 @@ use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, NodeInde
 /// majority lost its data.
 ///
 /// New tokens then start 10 minutes ahead of the clocks of the nodes. They are larger than all earlier ones, unless the
-/// clock of a node was set back by more than that. This setting decides when the clocks may be used.
+/// clock of a node was set back. This setting decides when the clocks may be used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FencingAfterDataLoss {
