@@ -82,6 +82,8 @@ pub(super) struct CommandPipeline {
     pub(super) shared_master: Option<Arc<str>>,
     /// When the server last answered, or when the first command after a pause was written.
     last_progress: Timer,
+    /// How many writes in a row had one request, while no other was unanswered.
+    lone_writes: u8,
     notifications: Arc<Notifications>,
     clock: Arc<dyn Clock>,
     /// Whether fenced locks are allowed on a server that may evict them.
@@ -105,12 +107,18 @@ impl CommandPipeline {
             sent: VecDeque::new(),
             shared_master: None,
             last_progress: Timer::now(),
+            lone_writes: 0,
             notifications,
             clock,
             allows_eviction,
             writes: Batch::default(),
             releases: Batch::default(),
         }
+    }
+
+    /// Returns whether it is unlikely that another request follows at once.
+    pub(super) fn has_lone_caller(&self) -> bool {
+        self.lone_writes >= 4 && self.sent.is_empty()
     }
 
     /// Returns when the server became silent. `None` if no reply and no part of a message is missing.
@@ -156,6 +164,8 @@ impl CommandPipeline {
             self.last_progress = Timer::now();
         }
         let since = self.clock.now();
+        let is_alone = self.sent.is_empty() && self.waiting.len() == 1;
+        self.lone_writes = if is_alone { self.lone_writes.saturating_add(1) } else { 0 };
         for request in std::mem::take(&mut self.waiting) {
             match request {
                 NodeRequest::Command(request) => self.write_command(request, since),

@@ -416,9 +416,12 @@ impl NodeTask {
                 () = self.eligibility.log(self.target.name(), &self.clock), if pipeline.shared_master.is_none() => {}
                 received = self.mailbox.receive(&mut pipeline.waiting), if !self.abandoned => {
                     self.abandoned = received.is_err();
-                    // One write for the commands of many callers is much faster than one write for each.
-                    let_other_tasks_run().await;
-                    self.mailbox.take(&mut pipeline.waiting);
+                    // One write for the commands of many callers is much faster than one write for each. But a yield
+                    // wakes another thread of the runtime, which a lone caller would pay for with each command.
+                    if !pipeline.has_lone_caller() {
+                        let_other_tasks_run().await;
+                        self.mailbox.take(&mut pipeline.waiting);
+                    }
                 }
             }
         }
