@@ -14,7 +14,7 @@ pub struct Peer {
     pub threads: usize,
 }
 
-const RUST: &[&str] = &["target/release/redlock-bench-peers"];
+const RUST: &[&str] = &["target/tuned/redlock-bench-peers"];
 const GO: &[&str] = &["target/go-peer"];
 const NODE: &[&str] = &["node", "target/node/peer.js"];
 const PYTHON: &[&str] = &["target/python/bin/python", "python/peer.py"];

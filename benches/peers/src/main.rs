@@ -9,6 +9,7 @@ mod distance;
 mod library;
 mod measure;
 mod monitor;
+mod page;
 mod report;
 #[path = "../../../tests/harness/blocking.rs"]
 mod servers;
@@ -18,11 +19,6 @@ use std::error::Error;
 
 use crate::cases::cases;
 use crate::servers::Servers;
-
-/// The page with the results, which are between two comments.
-const PAGE: &str = "../../docs/performance.md";
-const BEGIN: &str = "<!-- Written by benches/peers/run. -->\n";
-const END: &str = "<!-- End of the results. -->";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -44,7 +40,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             println!("{}", serde_json::to_string(&outcome)?);
             Ok(())
         }
-        _ => Err("usage: benches/peers/run [--quick] [--only NAME]".into()),
+        _ => Err("usage: benches/peers/run [--service] [--quick] [--only NAME]".into()),
     }
 }
 
@@ -62,10 +58,7 @@ fn compare(is_quick: bool, only: Option<&str>) -> Result<(), Box<dyn Error>> {
     let report = report::tables(&cases, &results);
     println!("\n{report}");
     if !is_quick && only.is_none() {
-        let page = std::fs::read_to_string(PAGE)?;
-        let (before, rest) = page.split_once(BEGIN).ok_or("no place for the results")?;
-        let (_, after) = rest.split_once(END).ok_or("no end of the results")?;
-        std::fs::write(PAGE, [before, BEGIN, &report, END, after].concat())?;
+        page::write("benches/peers/run", &report)?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::cases::{Case, Peer};
 use crate::distance::far_away;
 use crate::monitor::Monitor;
-use crate::report::{quantile, short};
+use crate::page::{quantile, short};
 use crate::servers::send;
 use crate::work::Outcome;
 

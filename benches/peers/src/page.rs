@@ -1,0 +1,64 @@
+//! Formats results, and writes them into `docs/performance.md`.
+
+use std::error::Error;
+use std::process::Command;
+
+const PAGE: &str = "../../docs/performance.md";
+const END: &str = "<!-- End of the results. -->";
+
+/// Replaces the results of this command, which are between two comments.
+pub fn write(command: &str, results: &str) -> Result<(), Box<dyn Error>> {
+    let (page, begin) = (std::fs::read_to_string(PAGE)?, format!("<!-- Written by {command}. -->\n"));
+    let (before, rest) = page.split_once(&begin).ok_or("no place for the results")?;
+    let (_, after) = rest.split_once(END).ok_or("no end of the results")?;
+    Ok(std::fs::write(PAGE, [before, &begin, results, END, after].concat())?)
+}
+
+/// Says when, where and how the results were measured.
+pub fn conditions(command: &str) -> String {
+    format!(
+        "\nMeasured on {} with commit {}, {}, {}, and {} on the same machine: `{command}`.\n",
+        output_of("date", &["+%Y-%m-%d"]),
+        output_of("git", &["describe", "--always", "--dirty"]),
+        processor(),
+        output_of("rustc", &["--version"]).split(" (").next().unwrap_or_default(),
+        output_of("redis-server", &["--version"]).split(" sha").next().unwrap_or_default(),
+    )
+}
+
+fn processor() -> String {
+    let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let name = info.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("unknown processor");
+    let count = std::thread::available_parallelism().map_or(0, usize::from);
+    format!("{count} cores ({})", name.trim_start_matches([' ', '\t', ':']))
+}
+
+fn output_of(program: &str, arguments: &[&str]) -> String {
+    let output = Command::new(program).args(arguments).output().expect("the program is installed");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// Ignores `NAN`. Returns `NAN` if there are no other values.
+pub fn quantile(values: &[f64], part: f64) -> f64 {
+    let mut sorted: Vec<_> = values.iter().copied().filter(|value| !value.is_nan()).collect();
+    sorted.sort_by(f64::total_cmp);
+    let Some(last) = sorted.len().checked_sub(1) else { return f64::NAN };
+    let position = part * last as f64;
+    let (below, above) = (sorted[position.floor() as usize], sorted[position.ceil() as usize]);
+    below + (above - below) * position.fract()
+}
+
+/// Formats a value with about three digits, such as `1.23`, `12.3` or `123 k`.
+pub fn short(value: f64) -> String {
+    let (value, unit) = match value {
+        1e6.. => (value / 1e6, " M"),
+        1e4.. => (value / 1e3, " k"),
+        _ => (value, ""),
+    };
+    let digits = match value {
+        100.0.. => 0,
+        10.0.. => 1,
+        _ => 2,
+    };
+    format!("{value:.digits$}{unit}")
+}
