@@ -239,7 +239,7 @@ impl Queues {
     fn remove(&mut self, key: &Key, state: &QueueState) {
         self.by_key.remove(key);
         let QueueState { others_wait, yielding, .. } = *state;
-        let Some(lifetime) = yielding.lifetime() else { return };
+        let Some(lifetime) = yielding.lifetime().or(others_wait.then_some(SHORT_YIELD)) else { return };
         let now = Instant::now();
         if self.swept_at.is_none_or(|swept_at| now >= swept_at + SHORT_YIELD) {
             self.swept_at = Some(now);
@@ -315,7 +315,6 @@ impl QueuePosition {
     pub(crate) fn end_series(&self) {
         let mut state = lock(&self.queue.state);
         (state.others_wait, state.hand_offs, state.series_began) = (true, 0, None);
-        state.yielding.note_waiter();
     }
 
     /// Keeps the turn, but [`wait_until_idle`](LocalQueue::wait_until_idle) no longer waits for this position.
