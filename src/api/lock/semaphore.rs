@@ -206,14 +206,20 @@ impl Semaphore {
         let can_wait = deadline != AcquireDeadline::Once && self.request.max_waiters == usize::MAX;
         let sample_size = if can_wait { SAMPLE_SIZE } else { self.permits };
         let (mut next, mut failure) = (permits().find_map(enter), None);
+        let mut tried = Vec::new();
         for tries in 1..=MOST_TRIES {
             let Some((permit, position)) = next.take() else { break };
             match self.request.claim(&permit, deadline, position).await {
                 Err(held @ AcquireError::Held(_)) => failure = Some(held),
                 result => return result.map_err(Some),
             }
+            tried.push(permit.key);
             if tries < MOST_TRIES {
-                let others = permits().filter(|permit| !self.request.client.queue.is_taken(&permit.key));
+                // A permit that a dead key blocks has no holder, so it looks free again and again.
+                let others = permits().filter(|CheckedLock { key, .. }| {
+                    !self.request.client.queue.is_taken(key)
+                        && tried.iter().filter(|other| *other == key).count() < 2
+                });
                 next = self.find_free(others.take(sample_size), deadline).await.into_iter().find_map(enter);
             }
         }

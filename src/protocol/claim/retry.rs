@@ -16,8 +16,8 @@ use crate::protocol::wire::{Answer, NodeAnswer, NodeIndex, Value};
 /// pauses before each attempt, until it sees a holder.
 const MOST_ORDERED_ATTEMPTS: u32 = 8;
 
-/// The limit if a node does not vote, and too few of the others are free. A competitor would have won or rolled back by then, so the key
-/// probably belongs to a holder that is dead or partitioned.
+/// The limit while no majority is free. A competitor would have won or rolled back by then, so the keys probably belong to a
+/// holder that is dead or partitioned.
 const MAX_BLOCKED_ATTEMPTS: u32 = 2;
 
 /// After this many ordered attempts, the next node is asked first. The current one may have a key that no client uses any
@@ -283,8 +283,7 @@ impl Retry {
     /// Several clients have split the votes: asks one node first, so that only one of these clients goes on.
     fn after_split(&mut self, seen: &Round, jitter: u64, context: &Context<'_>) -> NextStep {
         let is_free = |answer: &&Answer| matches!(answer, Answer::Seen(None) | Answer::OnWaitList(None));
-        let is_blocked = seen.count_missing_votes() > 0
-            && seen.eligible().filter(is_free).count() < context.config.quorum.majority();
+        let is_blocked = seen.eligible().filter(is_free).count() < context.config.quorum.majority();
         if self.splits >= if is_blocked { MAX_BLOCKED_ATTEMPTS } else { MOST_ORDERED_ATTEMPTS } {
             return self.pause(None, jitter, context);
         }

@@ -275,16 +275,16 @@ fn waiters_that_cannot_win_do_not_wake_each_other() {
     });
 }
 
-/// The key of a dead holder and a node that is down leave too few free nodes, although no client has a quorum.
+/// The key of a dead holder leaves too few free nodes, although no client has a quorum.
 #[test]
 fn waiter_backs_off_while_the_votes_stay_split() {
     each_history(|history| {
-        if history.nodes != 3 || history.fault != Fault::NodeDown {
+        if ![(2, Fault::None), (3, Fault::NodeDown)].contains(&(history.nodes, history.fault)) {
             return;
         }
         history.start_holder(60_000..60_001);
         history.simulation.crash("holder");
-        let node = (history.seed as usize + 1) % 3;
+        let node = (history.seed as usize + 1) % history.nodes;
         for key in history.simulation.nodes().keys(node) {
             key.strip_prefix("redlock:")
                 .into_iter()
