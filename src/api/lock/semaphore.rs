@@ -367,8 +367,8 @@ impl Claims {
             == (semaphore.permits, &semaphore.request.group, &all.signature, &all.config)
     }
 
-    /// The place in the wait lists belonged to the former caller. Telling the nodes at once would cost N commands for each job, so
-    /// they learn the new place with the next poll.
+    /// The place in the wait lists belonged to the former caller. Giving it up costs a command for each permit of another client. Without
+    /// that, this client would get all of them before a client that has waited longer than this caller.
     fn begin_turn(&mut self) {
         let waiting: Vec<_> = {
             let waiting = lock(&self.semaphore.request.client.claims.waiting);

@@ -55,9 +55,11 @@ impl ActiveClaim {
         });
     }
 
-    /// Moves the claim to the end of the wait lists, with its next poll.
+    /// Moves the claim to the end of the wait lists.
     pub(crate) fn requeue(self: &Arc<Self>) {
         self.with_state(|state| state.claim.requeue(self.now()));
+        // Publishes the earlier time of the next step.
+        self.handle(Event::Tick);
     }
 
     /// Waits until the lock is lost or released.

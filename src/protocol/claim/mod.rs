@@ -219,9 +219,12 @@ impl Claim {
         self.progress.retry.last_failure(&self.config)
     }
 
-    /// From its next inspection on, the claim has the place in the wait lists of one that begins to wait now.
+    /// Moves the claim to the end of the wait lists, as if it began to wait now. The nodes learn this within about a round trip.
     pub fn requeue(&mut self, now: Instant) {
         self.progress.retry.requeue(now);
+        if matches!(self.progress.state, ClaimState::Waiting { .. }) {
+            self.progress.inspect_soon(now);
+        }
     }
 
     /// Returns the end of the validity. `None` before the lock is acquired, and after its release.

@@ -261,7 +261,9 @@ impl Retry {
                 if !self.uses_notifications(context.config) {
                     return self.pause(*free_in, jitter, context);
                 }
-                let longest = longest_wait(value, seen, context.config.quorum);
+                let is_requeued = self.wait_lists.since > Some(seen.asked_at());
+                let longest =
+                    if is_requeued { self.grace() } else { longest_wait(value, seen, context.config.quorum) };
                 self.wait(longest, *free_in, jitter, context)
             }
             HolderStatus::Split if lets_others_go_first => {

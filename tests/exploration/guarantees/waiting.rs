@@ -221,6 +221,24 @@ fn busy_client_lets_a_waiter_in_and_keeps_its_own_order() {
     });
 }
 
+/// Guarantee: Limited number
+#[test]
+fn client_with_several_waiters_gets_only_one_permit_before_the_next_client() {
+    each_history(|history| {
+        if history.kind != Kind::Semaphore || history.fault != Fault::None {
+            return;
+        }
+        history.start("one permit", 1, 1, 2_000..2_001);
+        history.start("other permit", 1, 1, 2_050..2_051);
+        for (name, callers) in [("many", 2), ("lone", 1)] {
+            history.simulation.run_for(ms(300));
+            history.start(name, callers, 1, 5_000..5_001);
+        }
+        let lone = history.wait_for("lone", secs(10));
+        assert!(lone.began < lone.called + secs(2), "{:?}", history.turns());
+    });
+}
+
 /// Guarantee: Automatic renewal
 /// Guarantee: Cheap waiting
 /// Guarantee: Dead holder
