@@ -78,7 +78,7 @@ macro_rules! verbs {
             /// Acquires the lock if it is free. Returns `None` if another client, or another caller of this client, holds it.
             ///
             /// If several clients try a free lock at the same time, one of them gets it. If another caller of this client is already
-            /// asking the nodes, this call reports its last result, for example `NoQuorum`.
+            /// asking the nodes, this call reports that caller's last result, for example `NoQuorum`.
             ///
             /// # Errors
             ///

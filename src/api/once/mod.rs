@@ -148,6 +148,7 @@ impl OnceJob {
     }
 
     /// Stops the job after this time, and frees its lock, so that the slot and later slots can run. Unlimited by default.
+    /// `run` then returns [`Lost`](crate::RunError::Lost), and the slot is not recorded as done.
     ///
     /// The time begins shortly before the job starts, after any wait. It must also suffice to record the success.
     pub fn hold_at_most(mut self, bound: Duration) -> Self {

@@ -139,7 +139,7 @@ enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a lock, even if a client holds it. A job that is done can then run again
+    /// Delete a lock, even if a client holds it: its program is then stopped. A job that is done can then run again
     Release {
         /// The name of the lock. For a job: once:NAME:SLOT. 'redlock list' shows the held locks
         name: OsString,

@@ -62,7 +62,7 @@ impl ActiveClaim {
             }
             Loss::Expired if stall >= self.config.ttl.as_duration() / 4 => format!(
                 "this process did not run for at least {stall:.1?}, so the renewal was late. The process was paused, or its tokio \
-                 runtime was blocked or overloaded: move blocking work to spawn_blocking, or build the client with own_thread(true)"
+                 runtime was blocked or overloaded: move blocking work to run_blocking, or build the client with own_thread(true)"
             ),
             loss => loss.to_string(),
         };
