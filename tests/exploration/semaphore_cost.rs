@@ -37,11 +37,15 @@ fn count_commands(permits: usize, job_ms: u64, is_semaphore: bool) -> u64 {
 
 /// Guarantee: Cheap waiting
 #[test]
-fn contended_permit_costs_at_most_three_mutexes() {
+fn contended_job_costs_at_most_one_more_command_for_each_permit() {
     for (permits, job_ms) in [(16, 100), (64, 1_000)] {
         let [semaphore, mutexes] =
             [true, false].map(|is_semaphore| count_commands(permits, job_ms, is_semaphore));
         println!("{permits} permits, {job_ms} ms: {semaphore} commands, with mutexes {mutexes}");
-        assert!(semaphore <= 3 * mutexes, "{permits} permits: {semaphore} commands, not {mutexes}");
+        let (permits, jobs) = (permits as u64, 10 * permits as u64);
+        assert!(
+            semaphore <= mutexes + jobs * permits,
+            "{permits} permits: {semaphore} commands, not {mutexes}"
+        );
     }
 }

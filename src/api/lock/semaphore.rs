@@ -73,8 +73,8 @@ const SAMPLE_SIZE: usize = 16;
 /// **Use the same number in all clients.** If the numbers differ, the largest one is the limit for all clients. To reduce it, restart the clients with the
 /// new number: it is the limit when the last client with the old number has ended.
 ///
-/// A semaphore has at most 256 permits, because a waiting client asks about each permit when it begins to wait, about once per second, and
-/// when it ends. Its waiters share this cost if they use the same settings, including the [`metadata`](Semaphore::metadata).
+/// A semaphore has at most 256 permits, because a waiting client asks about each permit for each of its waiters, and about
+/// once per second. With more than 16 permits, contended jobs should therefore take a second or longer. Waiters cost least if they use the same settings, including the [`metadata`](Semaphore::metadata).
 ///
 /// Permits have no fencing token.
 #[derive(Clone)]

@@ -302,6 +302,9 @@ fn waiter_backs_off_while_the_votes_stay_split() {
         }
         history.start_holder(60_000..60_001);
         history.simulation.crash("holder");
+        if history.kind == Kind::Semaphore {
+            history.simulation.crash("other permit");
+        }
         let node = (history.seed as usize + 1) % history.nodes;
         for key in history.simulation.nodes().keys(node) {
             key.strip_prefix("redlock:")
