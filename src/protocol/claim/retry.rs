@@ -121,9 +121,14 @@ impl Retry {
     /// The roll-back of a failed attempt notifies the next waiter. While no attempt can win, the waiters would end each other's
     /// backoffs forever. So after one such failure, a majority must be free, and able to vote.
     pub(super) fn notification_ends_pause(&self, quorum: Quorum) -> bool {
-        let has_quorum = |failure: &Failure| matches!(failure.reason, FailureReason::Held { .. });
-        !self.wait_lists.notification_failed
-            || (self.is_notified(quorum) && self.last_failure.as_deref().is_some_and(has_quorum))
+        let is_free = |failure: &Failure| {
+            let can_vote = |node: &&NodeIndex| {
+                failure.votes.answer(**node).is_none_or(|answer| answer.votes_from.is_none())
+            };
+            matches!(failure.reason, FailureReason::Held { .. })
+                && self.wait_lists.notified_by.iter().filter(can_vote).count() >= quorum.majority()
+        };
+        !self.wait_lists.notification_failed || self.last_failure.as_deref().is_some_and(is_free)
     }
 
     /// Returns how long a release that has begun may take to reach all nodes.

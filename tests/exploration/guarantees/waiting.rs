@@ -322,3 +322,31 @@ fn waiter_backs_off_while_the_votes_stay_split() {
         assert!(sent <= 100 * history.kind.max_holders() as u64, "{sent} commands to each node in 5 s");
     });
 }
+
+/// Each roll-back frees two of three nodes and notifies the next waiter, but one of these nodes cannot vote.
+#[test]
+fn node_that_cannot_vote_ends_no_backoff() {
+    each_history(|history| {
+        if history.nodes != 3 || history.fault != Fault::None || history.kind == Kind::Semaphore {
+            return;
+        }
+        history.start_holder(60_000..60_001);
+        history.simulation.crash("holder");
+        let nodes = history.simulation.nodes().clone();
+        (0..3).for_each(|node| nodes.delay(node, Duration::ZERO));
+        nodes
+            .keys(0)
+            .iter()
+            .filter_map(|key| key.strip_prefix("redlock:"))
+            .for_each(|name| nodes.evict(0, name));
+        nodes.restart_empty(2);
+        for name in ["w1", "w2", "w3"] {
+            history.start(name, 1, 1, 1..2);
+            history.simulation.run_for(ms(10));
+        }
+        let before = history.commands();
+        history.simulation.run_for(secs(5));
+        let sent = history.commands() - before;
+        assert!(sent <= 150, "{:?}: {sent} commands to each node in 5 s", history.kind);
+    });
+}
