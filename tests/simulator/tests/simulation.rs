@@ -283,7 +283,7 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::VotedCountsAsAccepted, 2),
     (Mutant::NodeWithoutMarkerVotes, 2),
     (Mutant::VotesWithoutWait, 953),
-    (Mutant::VotesWithoutLargestToken, 27_222),
+    (Mutant::VotesWithoutLargestToken, 39_469),
     (Mutant::SeededBeforeTheWait, 9_206),
     (Mutant::ForgottenNonceComesBack, 18_288),
     (Mutant::NewNamespaceAskedOnce, 6_818),
