@@ -328,3 +328,27 @@ async fn dropped_attempt_ignores_hold_at_least() {
     drop(attempt);
     cluster.assert_nothing_left().await;
 }
+
+/// The server is still reading the releases when the connection is closed.
+#[test]
+fn many_guards_dropped_with_their_runtime_are_released() {
+    let servers = tokio::runtime::Runtime::new().expect("a runtime");
+    let cluster = servers.block_on(Cluster::start(1));
+    for mut runtime in [Builder::new_current_thread(), Builder::new_multi_thread()] {
+        for _ in 0..5 {
+            let runtime = runtime.enable_all().build().expect("a runtime");
+            runtime.block_on(async {
+                let redlock = cluster.redlock().await;
+                for number in 0..300 {
+                    let guard = acquired(&redlock.mutex(number.to_string())).await;
+                    tokio::spawn(async move {
+                        let _guard = guard;
+                        std::future::pending::<()>().await;
+                    });
+                }
+            });
+            drop(runtime);
+            servers.block_on(cluster.assert_nothing_left());
+        }
+    }
+}

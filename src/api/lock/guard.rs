@@ -24,7 +24,7 @@ use crate::protocol::wire::Value;
 /// idle, tokio may then not renew the lock. Use [`run_blocking`](crate::Mutex::run_blocking), or move the renewals to a thread of the client with
 /// [`own_thread`](crate::RedlockBuilder::own_thread).
 ///
-/// If you drop the guard at the end of `main`, the lock is still released. There are three exceptions: the process is killed, it calls
+/// If you drop the guard at the end of `main`, the lock is still released: the exit waits about one round trip for each server. There are three exceptions: the process is killed, it calls
 /// [`std::process::exit`], or it never drops its tokio runtime. Then the lock ends with its ttl.
 ///
 /// ```

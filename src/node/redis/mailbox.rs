@@ -22,7 +22,21 @@ enum MailboxState {
         is_abandoned: bool,
     },
     /// The runtime has dropped the task. Guards that are dropped later release their locks on its last connection.
-    Closed(Option<Box<CommandPipeline>>),
+    Closed(Option<LastConnection>),
+}
+
+struct LastConnection {
+    pipeline: Box<CommandPipeline>,
+    /// The server may not have executed all commands yet.
+    is_in_use: bool,
+}
+
+impl Drop for LastConnection {
+    fn drop(&mut self) {
+        if self.is_in_use {
+            self.pipeline.link.connection.linger();
+        }
+    }
 }
 
 /// No handle to the node is left, so no more requests will come.
@@ -44,7 +58,8 @@ impl Mailbox {
                 task.into_iter().for_each(Waker::wake);
             }
             MailboxState::Closed(connection) => {
-                if let Some(pipeline) = connection {
+                if let Some(LastConnection { pipeline, is_in_use }) = connection {
+                    *is_in_use = true;
                     pipeline.send_last_releases(std::slice::from_ref(&request));
                 }
                 // Unlock first: when the claim gets its answer, it may submit a release at once.
@@ -112,7 +127,8 @@ impl Mailbox {
             pipeline.send_last_releases(&waiting);
             std::mem::take(&mut pipeline.sent)
         });
-        *state = MailboxState::Closed(connection);
+        let is_in_use = !waiting.is_empty() || in_flight.as_ref().is_some_and(|sent| !sent.is_empty());
+        *state = MailboxState::Closed(connection.map(|pipeline| LastConnection { pipeline, is_in_use }));
         // Unlock first: see `submit`.
         drop(state);
         drop((waiting, in_flight));

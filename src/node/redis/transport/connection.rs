@@ -14,9 +14,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant as Timer;
 
 /// A byte stream: TCP, a Unix socket or TLS.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
+    /// Ends the stream, and blocks briefly until the peer has read it.
+    fn linger(&self);
+}
 
 /// The normal size of the read buffer. Enough for the replies to about a thousand commands.
 const ROOM: usize = 8 * 1024;
@@ -65,6 +66,11 @@ impl Connection {
     /// The write buffer. The next [`exchange`](Self::exchange) sends what is appended here.
     pub(crate) fn outgoing(&mut self) -> &mut Vec<u8> {
         &mut self.outgoing
+    }
+
+    /// See [`Stream::linger`].
+    pub(crate) fn linger(&self) {
+        self.stream.linger();
     }
 
     /// Returns `true` if some bytes are not sent yet.
@@ -360,6 +366,10 @@ mod tests {
     use super::*;
     use crate::node::redis::codec::tests::any_reply;
     use crate::random;
+
+    impl Stream for tokio::io::DuplexStream {
+        fn linger(&self) {}
+    }
 
     #[tokio::test]
     async fn slow_reader_receives_all_bytes_in_order() {
