@@ -16,8 +16,7 @@ use crate::protocol::wire::{Answer, NodeAnswer, NodeIndex, Value};
 /// pauses before each attempt, until it sees a holder.
 const MOST_ORDERED_ATTEMPTS: u32 = 8;
 
-/// The limit while no majority is free. A competitor would have won or rolled back by then, so the keys probably belong to a
-/// holder that is dead or partitioned.
+/// The limit while the lock [`is_blocked`]. Not zero, because the release of an old key may be on its way.
 const MAX_BLOCKED_ATTEMPTS: u32 = 2;
 
 /// After this many ordered attempts, the next node is asked first. The current one may have a key that no client uses any
@@ -289,9 +288,8 @@ impl Retry {
 
     /// Several clients have split the votes: asks one node first, so that only one of these clients goes on.
     fn after_split(&mut self, seen: &Round, jitter: u64, context: &Context<'_>) -> NextStep {
-        let is_free = |answer: &&Answer| matches!(answer, Answer::Seen(None) | Answer::OnWaitList(None));
-        let is_blocked = seen.eligible().filter(is_free).count() < context.config.quorum.majority();
-        if self.splits >= if is_blocked { MAX_BLOCKED_ATTEMPTS } else { MOST_ORDERED_ATTEMPTS } {
+        let max = if is_blocked(seen, context.config) { MAX_BLOCKED_ATTEMPTS } else { MOST_ORDERED_ATTEMPTS };
+        if self.splits >= max {
             return self.pause(None, jitter, context);
         }
         self.splits += 1;
@@ -445,6 +443,19 @@ fn longest_wait(holder: &Value, seen: &Round, quorum: Quorum) -> Duration {
     let is_ours = holder.holder().is_some();
     let lists = seen.count_all(|reply| matches!(reply, Answer::OnWaitList(_)));
     if is_ours && lists >= quorum.majority() { LONGEST_SLEEP } else { LONGEST_SLEEP_UNNOTIFIED }
+}
+
+/// Returns whether silent nodes and old keys leave no majority. Such a key belongs to a dead or partitioned holder: a competitor wins or
+/// rolls back within the node timeout. The key of a competitor with a shorter `ttl` looks old, too, but then that competitor goes on.
+fn is_blocked(seen: &Round, config: &LockConfig) -> bool {
+    let fresh = config.ttl.as_duration().saturating_sub(config.node_timeout);
+    let is_old = |answer: &&Answer| match answer {
+        Answer::Seen(Some(key)) | Answer::OnWaitList(Some(key)) => {
+            key.expires_in.is_none_or(|left| left < fresh)
+        }
+        _ => false,
+    };
+    seen.count_missing_votes() + seen.eligible().filter(is_old).count() > config.quorum.tolerated_failures()
 }
 
 /// Returns the first node for the ordered attempt with the number `splits` (from 1).
