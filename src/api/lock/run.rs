@@ -76,14 +76,18 @@ impl Guard {
 
     /// Ends the hold, and waits until the nodes have confirmed the release. Call it as soon as the work has ended.
     ///
-    /// The lock was held if it is valid now, and the release does not show that its keys were gone. After a loss, `run` sends no
+    /// The lock was held if it is valid now, and the release does not show that its keys were gone. A release that
+    /// outlasts the validity shows nothing, because the keys may have expired after the work. After a loss, `run` sends no
     /// release: the drop of its guard leaves the keys to expire.
     pub(crate) fn end(self) -> impl Future<Output = HoldEnd> + Send {
         // Not in the future: blocking code passes it to another thread, which may poll it much later.
-        let was_valid = self.is_valid();
+        let (was_valid, first) = (self.is_valid(), self.handle().first);
+        let valid_until = first.now() + self.remaining();
         async move {
             let keeps_keys = self.owner == Owner::Run && self.is_lost();
-            let was_gone = !keeps_keys && self.release().await.is_err_and(|error| error.shows_loss());
+            let was_gone = !keeps_keys
+                && self.release().await.is_err_and(|error| error.shows_loss())
+                && first.now() < valid_until;
             if was_valid && !was_gone { HoldEnd::Held } else { HoldEnd::Lost }
         }
     }
