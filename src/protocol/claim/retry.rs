@@ -159,6 +159,7 @@ impl Retry {
     pub(super) fn begin_inspection(&mut self, context: &Context<'_>) -> Option<Instant> {
         self.note_start(context);
         self.wait_lists.is_listed = self.wait_lists.since.is_some();
+        self.wait_lists.is_requeued = false;
         self.wait_lists.notified_by.clear();
         self.wait_lists.since
     }
@@ -193,6 +194,7 @@ impl Retry {
 
     pub(super) fn requeue(&mut self, now: Instant) {
         self.wait_lists.since = self.wait_lists.since.map(|_| now);
+        self.wait_lists.is_requeued = true;
     }
 
     pub(super) fn note_failed_attempt(&mut self) {
@@ -265,9 +267,11 @@ impl Retry {
                 if !self.uses_notifications(context.config) {
                     return self.pause(*free_in, jitter, context);
                 }
-                let is_requeued = self.wait_lists.since > Some(seen.asked_at());
-                let longest =
-                    if is_requeued { self.grace() } else { longest_wait(value, seen, context.config.quorum) };
+                let longest = if self.wait_lists.is_requeued {
+                    self.grace()
+                } else {
+                    longest_wait(value, seen, context.config.quorum)
+                };
                 self.wait(longest, *free_in, jitter, context)
             }
             HolderStatus::Split if lets_others_go_first => {
@@ -394,6 +398,8 @@ struct WaitLists {
     since: Option<Instant>,
     /// This client may be in a list.
     is_listed: bool,
+    /// `since` has changed after the last inspection began, so the lists have the former place.
+    is_requeued: bool,
     /// Nodes that have notified this claim since it last asked who holds the lock.
     notified_by: Vec<NodeIndex>,
     /// An attempt after a notification has failed. From then on, one notification is not enough: see `Retry::is_notified`.

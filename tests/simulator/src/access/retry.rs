@@ -5,8 +5,8 @@ impl Retry {
         let Retry { deadline, failures, splits, wait_lists, last_failure, round_trip: _, yield_time: _ } =
             self;
         (deadline, failures, splits).hash(all);
-        let WaitLists { since, is_listed, notified_by, notification_failed } = wait_lists;
-        (since, is_listed, notification_failed).hash(all);
+        let WaitLists { since, is_listed, is_requeued, notified_by, notification_failed } = wait_lists;
+        (since, is_listed, is_requeued, notification_failed).hash(all);
         notified_by.iter().for_each(|node| "notified".hash(&mut each[*node]));
         last_failure.is_some().hash(all);
         if let Some(Failure { reason, votes }) = last_failure.as_deref() {
