@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use redlock_quorum::testing::{MemoryNodes, Partition};
-use redlock_quorum::{Finished, LockHandle, Once, ReleaseError, RunError};
+use redlock_quorum::{Finished, LockHandle, Once, ReleaseError, Renewal, RunError};
 use tokio::time::sleep;
 
 const TTL: Duration = Duration::from_secs(10);
@@ -100,4 +100,20 @@ fn blocking_run_whose_release_shows_a_loss_fails() {
     let results =
         [redlock.mutex("a").run(|_| nodes.lose("a")), redlock.fenced_mutex("b").run(|_| nodes.lose("b"))];
     assert!(results.iter().all(|result| matches!(result, Err(RunError::Lost))), "{results:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_that_arrives_after_the_validity_shows_no_loss() {
+    let nodes = MemoryNodes::new(1);
+    let mutex = nodes.redlock().mutex("a").ttl(Duration::from_millis(500)).renewal(Renewal::Never);
+    let work = mutex.run(async |_lock| {
+        sleep(Duration::from_millis(400)).await;
+        nodes.stall(0);
+    });
+    // The key has expired by then, and the release has not timed out.
+    let resume = async {
+        sleep(Duration::from_millis(550)).await;
+        nodes.start(0);
+    };
+    tokio::join!(work, resume).0.expect("the lock was held during the work");
 }
