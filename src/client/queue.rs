@@ -74,7 +74,7 @@ struct QueueState {
     /// `None` until the nodes have answered the first of the present callers.
     cause: Option<Cause>,
     /// Callers that do not wait for the lock, but for `cause`.
-    observers: Vec<oneshot::Sender<Cause>>,
+    cause_requests: Vec<oneshot::Sender<Cause>>,
     /// See [`QueuePosition::leave_for_next`].
     left_for_next: Option<Box<dyn Any + Send>>,
 }
@@ -201,8 +201,8 @@ impl LocalQueue {
             if state.present == 0 || state.cause.is_some() {
                 return state.cause.clone();
             }
-            let (observer, cause) = oneshot::channel();
-            state.observers.push(observer);
+            let (request, cause) = oneshot::channel();
+            state.cause_requests.push(request);
             cause
         };
         cause.await.ok()
@@ -228,7 +228,7 @@ impl Queues {
             series_began: None,
             yielding,
             cause: None,
-            observers: Vec::new(),
+            cause_requests: Vec::new(),
             left_for_next: None,
         });
         let queue = Arc::new(CallerQueue { turn: Semaphore::new(1), state });
@@ -262,7 +262,7 @@ impl QueuePosition {
         state.present -= 1;
         if state.present == 0 {
             state.cause = None;
-            state.observers.clear();
+            state.cause_requests.clear();
         }
     }
 
@@ -274,8 +274,8 @@ impl QueuePosition {
     /// Tells the callers behind this one why they do not get the lock.
     pub(crate) fn share(&self, cause: Cause) {
         let mut state = lock(&self.queue.state);
-        for observer in state.observers.drain(..) {
-            let _ = observer.send(cause.clone());
+        for request in state.cause_requests.drain(..) {
+            let _ = request.send(cause.clone());
         }
         state.cause = Some(cause);
     }

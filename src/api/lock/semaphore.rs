@@ -215,7 +215,7 @@ impl Semaphore {
             }
             tried.push(permit.key);
             if tries < MOST_TRIES {
-                // A permit that a dead key blocks has no holder, so it looks free again and again.
+                // A permit that a dead key blocks has no holder, so it always looks free.
                 let others = permits().filter(|CheckedLock { key, .. }| {
                     !self.request.client.queue.is_taken(key)
                         && tried.iter().filter(|other| *other == key).count() < 2

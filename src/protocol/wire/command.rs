@@ -38,7 +38,7 @@ pub enum NotifyNext {
 /// 3. `node/redis/codec.rs` and `scripts/`: how a server executes it (`encode`, `SCRIPTS`), and what the reply means (`decode_plain`).
 /// 4. `refusal_of` in `node/redis/pipeline.rs`, if some servers must not get the command.
 /// 5. `node/redis/conformance.rs`: add it to the random commands that compare the store with real servers.
-/// 6. `docs/servers.md` and `deploy/redis-cluster/server/users.acl`: the rights that the Redis user needs.
+/// 6. `docs/servers.md` and `deploy/redis-cluster/server/users.acl`: the ACL permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Command {
     /// Set the key with an expiry if it is missing: [`Answer::Granted`]. Otherwise: [`Answer::Denied`].

@@ -121,6 +121,18 @@ impl History {
         self.simulation.run_for(ms(300));
     }
 
+    fn leave_dead_keys_except_on(&mut self, node: usize) {
+        self.start_holder(60_000..60_001);
+        self.simulation.crash("holder");
+        if self.kind == Kind::Semaphore {
+            self.simulation.crash("other permit");
+        }
+        let nodes = self.simulation.nodes();
+        for name in nodes.keys(node).iter().filter_map(|key| key.strip_prefix("redlock:")) {
+            nodes.evict(node, name);
+        }
+    }
+
     fn start_paused_waiter(&mut self) {
         if self.fault == Fault::PausedWaiter {
             self.start("paused", 1, 1, 1..2);
@@ -300,17 +312,7 @@ fn waiter_backs_off_while_the_votes_stay_split() {
         if ![(2, Fault::None), (3, Fault::NodeDown)].contains(&(history.nodes, history.fault)) {
             return;
         }
-        history.start_holder(60_000..60_001);
-        history.simulation.crash("holder");
-        if history.kind == Kind::Semaphore {
-            history.simulation.crash("other permit");
-        }
-        let node = (history.seed as usize + 1) % history.nodes;
-        for key in history.simulation.nodes().keys(node) {
-            key.strip_prefix("redlock:")
-                .into_iter()
-                .for_each(|name| history.simulation.nodes().evict(node, name));
-        }
+        history.leave_dead_keys_except_on((history.seed as usize + 1) % history.nodes);
         history.start("waiter", 1, 1, 1..2);
         history.simulation.run_for(ms(20));
         let sent = history.commands();
@@ -330,15 +332,9 @@ fn node_that_cannot_vote_ends_no_backoff() {
         if history.nodes != 3 || history.fault != Fault::None || history.kind == Kind::Semaphore {
             return;
         }
-        history.start_holder(60_000..60_001);
-        history.simulation.crash("holder");
-        let nodes = history.simulation.nodes().clone();
+        history.leave_dead_keys_except_on(0);
+        let nodes = history.simulation.nodes();
         (0..3).for_each(|node| nodes.delay(node, Duration::ZERO));
-        nodes
-            .keys(0)
-            .iter()
-            .filter_map(|key| key.strip_prefix("redlock:"))
-            .for_each(|name| nodes.evict(0, name));
         nodes.restart_empty(2);
         for name in ["w1", "w2", "w3"] {
             history.start(name, 1, 1, 1..2);
