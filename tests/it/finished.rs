@@ -107,12 +107,12 @@ async fn release_that_arrives_after_the_validity_shows_no_loss() {
     let nodes = MemoryNodes::new(1);
     let mutex = nodes.redlock().mutex("a").ttl(Duration::from_millis(500)).renewal(Renewal::Never);
     let work = mutex.run(async |_lock| {
-        sleep(Duration::from_millis(400)).await;
+        sleep(Duration::from_millis(480)).await;
         nodes.stall(0);
     });
     // The key has expired by then, and the release has not timed out.
     let resume = async {
-        sleep(Duration::from_millis(550)).await;
+        sleep(Duration::from_millis(510)).await;
         nodes.start(0);
     };
     tokio::join!(work, resume).0.expect("the lock was held during the work");

@@ -314,9 +314,6 @@ fn waiter_backs_off_while_the_votes_stay_split() {
         }
         history.leave_dead_keys_except_on((history.seed as usize + 1) % history.nodes);
         history.start("waiter", 1, 1, 1..2);
-        history.simulation.run_for(ms(20));
-        let sent = history.commands();
-        assert!(sent <= 18 * history.kind.max_holders() as u64, "{sent} commands to each node at once");
         history.simulation.run_for(secs(3));
         let before = history.commands();
         history.simulation.run_for(secs(5));
@@ -345,4 +342,23 @@ fn node_that_cannot_vote_ends_no_backoff() {
         let sent = history.commands() - before;
         assert!(sent <= 150, "{:?}: {sent} commands to each node in 5 s", history.kind);
     });
+}
+
+/// A try has no backoff, so its commands are all sent at once.
+#[test]
+fn try_gives_up_soon_if_an_old_key_splits_the_votes() {
+    let mut simulation = Simulation::new(2, 1);
+    for name in ["x", "semaphore:x:1"] {
+        simulation.nodes().hold(name, secs(5));
+        simulation.nodes().evict(1, name);
+    }
+    simulation.start(["a"], async |process| {
+        let redlock = process.redlock();
+        assert!(redlock.mutex("x").try_acquire().await.expect("both nodes answer").is_none());
+        let mutex = process.commands_sent();
+        assert!(redlock.semaphore("x", 1).try_acquire().await.expect("both nodes answer").is_none());
+        let semaphore = process.commands_sent() - mutex;
+        assert!(mutex <= 18 && semaphore <= 40, "{mutex} and {semaphore} commands");
+    });
+    simulation.run_to_end(secs(1));
 }
