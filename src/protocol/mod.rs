@@ -11,6 +11,7 @@
 //! 6. [`claim`]: the life of one lock. Each of its steps is a [`round`].
 //! 7. [`fencing`]: why fencing tokens increase. [`leading`]: how observers find the leader of an election.
 //! 8. [`once`]: when a job runs, and why it does not run again after a success.
+//! 9. [`readers`]: how several readers share a lock.
 //!
 //! # Assumptions
 //!
@@ -45,6 +46,7 @@ pub mod fencing;
 pub mod leading;
 pub mod once;
 pub mod quorum;
+pub mod readers;
 pub mod report;
 pub mod restart_check;
 pub mod round;

@@ -21,17 +21,20 @@ use std::time::Duration;
 
 use super::fencing::marker::{Marker, MarkerCheck, Nonce, Process, SharedConfig, VoteCheck};
 use super::fencing::token::{FencingToken, highest_by_clock, highest_proposal, highest_raise};
+use super::readers::{READERS, Readers, WRITER_AT_GATE};
 use super::time::{Instant, Ttl};
 use super::wire::{
     Answer, Command, Intent, Key, KeyState, MarkerReport, NodeAnswer, NotifyNext, Proclamation, Refusal,
     Unknown, Value, Waiter,
 };
 
-/// The data of one node: lock keys, wait lists, proclamations, the largest fencing tokens, and the markers of the
+/// The data of one node: lock keys, readers, wait lists, proclamations, the largest fencing tokens, and the markers of the
 /// namespaces. The caller passes the time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Store {
     entries: BTreeMap<Key, Entry>,
+    /// Only valid while the lock key has the value [`READERS`].
+    readers: BTreeMap<Key, Readers>,
     lists: BTreeMap<Key, WaitList>,
     counters: BTreeMap<Key, TokenCounter>,
     proclaimed: BTreeMap<Key, Proclaimed>,
@@ -177,6 +180,13 @@ impl Store {
     fn execute(&mut self, time: Instant, command: &Command, messenger: &mut dyn Messenger) -> Answer {
         let now = self.precision.read(time);
         match command {
+            Command::Acquire { key, value, ttl } if key.is_shared() => self.add_reader(now, key, value, *ttl),
+            Command::Extend { key, value, ttl, restore_missing, .. } if key.is_shared() => {
+                self.extend_reader(now, key, value, *ttl, *restore_missing)
+            }
+            Command::Release { key, value, .. } if key.is_shared() => {
+                self.release_reader(now, key, value, messenger)
+            }
             Command::Acquire { key, value, ttl } => self.acquire(now, key, value, *ttl),
             Command::Extend { key, value, ttl, restore_missing, .. } => {
                 self.extend(now, key, value, *ttl, *restore_missing)
@@ -298,6 +308,66 @@ impl Store {
         }
     }
 
+    fn add_reader(&mut self, now: Instant, key: &Key, value: &Value, ttl: Ttl) -> Answer {
+        let is_writer = |gate: &mut Entry| gate.value.metadata() == Some(WRITER_AT_GATE);
+        let writer_waits = self.find(now, &key.gate()).is_some_and(is_writer)
+            || self.find(now, key).is_some() && self.list(now, key).is_some();
+        if writer_waits || self.extend_reader(now, key, value, ttl, true) == Answer::Foreign {
+            return Answer::Denied;
+        }
+        Answer::Granted
+    }
+
+    fn extend_reader(&mut self, now: Instant, key: &Key, value: &Value, ttl: Ttl, restores: bool) -> Answer {
+        let Some(mut readers) = self.take_readers(now, key) else { return Answer::Foreign };
+        let answer = match (readers.contains(value), restores) {
+            (true, _) => Answer::Present,
+            (false, true) => Answer::Restored,
+            (false, false) => {
+                self.readers.extend(readers.latest_end().map(|_| (key.clone(), readers)));
+                return Answer::Missing;
+            }
+        };
+        readers.keep_until(value, now + ttl.as_duration());
+        self.put_readers(key, readers);
+        answer
+    }
+
+    fn release_reader(
+        &mut self,
+        now: Instant,
+        key: &Key,
+        value: &Value,
+        messenger: &mut dyn Messenger,
+    ) -> Answer {
+        let Some(mut readers) = self.take_readers(now, key) else { return Answer::Foreign };
+        let was_present = readers.remove(value);
+        self.put_readers(key, readers);
+        let others_wait = !self.entries.contains_key(key) && self.notify_first(now, key, true, messenger);
+        if was_present { Answer::Deleted { others_wait } } else { Answer::Missing }
+    }
+
+    /// Removes the readers of a lock, and returns those that still hold it. `None` if the lock key has another value.
+    fn take_readers(&mut self, now: Instant, key: &Key) -> Option<Readers> {
+        let is_held = match self.find(now, key) {
+            Some(entry) if entry.value.as_bytes() != READERS => return None,
+            entry => entry.is_some(),
+        };
+        let mut readers = self.readers.remove(key).filter(|_| is_held).unwrap_or_default();
+        readers.remove_expired(now);
+        Some(readers)
+    }
+
+    /// Stores the readers, and lets the lock key live until their latest end.
+    fn put_readers(&mut self, key: &Key, readers: Readers) {
+        let Some(expires_at) = readers.latest_end() else {
+            self.entries.remove(key);
+            return;
+        };
+        self.entries.insert(key.clone(), Entry { value: Value::from_wire(READERS), expires_at });
+        self.readers.insert(key.clone(), readers);
+    }
+
     /// Accepts or refuses the proposed token. The key was just set for the same claim.
     fn decide_token(&mut self, time: Instant, key: &Key, fence: FencingToken) -> Answer {
         let now = self.precision.read(time);
@@ -402,15 +472,24 @@ impl Store {
         messenger: &mut dyn Messenger,
     ) -> bool {
         match notify {
-            NotifyNext::No => return false,
-            NotifyNext::ReportOnly => return self.list(now, key).is_some(),
-            NotifyNext::Yes => {}
+            NotifyNext::No => false,
+            NotifyNext::ReportOnly => self.list(now, key).is_some(),
+            NotifyNext::Yes => self.notify_first(now, key, false, messenger),
         }
+    }
+
+    fn notify_first(
+        &mut self,
+        now: Instant,
+        key: &Key,
+        includes_caller: bool,
+        messenger: &mut dyn Messenger,
+    ) -> bool {
         for _ in 0..LONGEST_LIST {
             let first = self.list(now, key).and_then(|list| list.waiters.pop_first());
             self.forget_an_empty_list(key);
             let Some((_, waiter)) = first else { return false };
-            if messenger.caller() != Some(&waiter) && messenger.notify(&waiter, key) {
+            if (includes_caller || messenger.caller() != Some(&waiter)) && messenger.notify(&waiter, key) {
                 return true;
             }
         }

@@ -22,7 +22,7 @@ impl Messenger for Silent {
 }
 
 /// Executes one of `acquire a 10`, `extend a 10`, `renew a 10` (does not set a missing key again), `release a` and
-/// `look`. All times are in milliseconds.
+/// `look`. All times are in milliseconds. Values that begin with `r` belong to readers.
 fn answer(store: &mut Store, time: u64, words: &str) -> String {
     let mut words = words.split(' ');
     let verb = words.next().expect("a verb");
@@ -30,6 +30,7 @@ fn answer(store: &mut Store, time: u64, words: &str) -> String {
     let ttl = words.next().map_or(0, |millis| millis.parse().expect("milliseconds"));
     let ttl = Ttl::from_duration(Duration::from_millis(ttl));
     let key = Key::of_lock("", b"k");
+    let key = if value.as_bytes().starts_with(b"r") { key.shared() } else { key };
     let command = match verb {
         "acquire" => Command::Acquire { key, value, ttl },
         "extend" => {
@@ -358,4 +359,36 @@ fn client_with_other_settings_is_refused() {
     // A client that does not know the process cannot compare it with the marker.
     let answer = fenced(&mut voting_store(0), 0, "", "propose a 10", "k", shared_config(100));
     assert_eq!(answer, "GrantedWithToken, no vote");
+}
+
+/// Guarantee: Readers or one writer
+#[test]
+fn lock_key_outlives_each_reader_and_no_reader_replaces_a_writer() {
+    let readers = |left: &str| format!("{:?} {left}", Value::from_wire(READERS));
+    let deleted = "Deleted";
+    let mut store = Store::default();
+    for (time, words, expected) in [
+        (0, "acquire r1 100", "Granted"),
+        (0, "acquire r2 10", "Granted"),
+        (0, "acquire r3 50", "Granted"),
+        (0, "acquire w 10", "Denied"),
+        (5, "renew r1 1", "Present"),
+        (5, "look", &readers("95ms")),
+        (10, "renew r2 10", "Missing"),
+        (10, "release r1", deleted),
+        (10, "look", &readers("40ms")),
+        (10, "release r3", deleted),
+        (10, "acquire w 10", "Granted"),
+        (10, "acquire r4 10", "Denied"),
+        (10, "extend r1 100", "Foreign"),
+        (10, "release r1", "Foreign"),
+        (10, "look", "\"w\" 10ms"),
+        (20, "extend r1 100", "Restored"),
+    ] {
+        assert_eq!(answer(&mut store, time, words), expected, "{words} at {time}");
+    }
+    // A writer may have held the lock after this deletion, so a new reader must not revive the former one.
+    store.remove(at(20), &Key::of_lock("", b"k"));
+    assert_eq!(answer(&mut store, 20, "acquire r2 10"), "Granted");
+    assert_eq!(answer(&mut store, 20, "renew r1 10"), "Missing");
 }

@@ -132,6 +132,7 @@ static RELEASE: Script = script!(include_str!("scripts/release.lua"));
 static JOIN_WAIT_LIST: Script = script!(include_str!("scripts/join_wait_list.lua"));
 static RELEASE_BATCH: Script =
     framed!("KEYS, ARGV", [include_str!("scripts/release.lua")], "scripts/release_batch.lua");
+static READERS: Script = framed!("KEYS, ARGV", [include_str!("scripts/release.lua")], "scripts/readers.lua");
 static INSPECT: Script = script!(include_str!("scripts/inspect.lua"));
 static PROCLAIM: Script = script!(include_str!("scripts/proclaim.lua"));
 static REMOVE: Script = script!(include_str!("scripts/remove.lua"));
@@ -143,7 +144,7 @@ static EXTEND_FENCED: Script = fenced!("scripts/extend.lua");
 pub(super) static MASTER_SINCE: Script = script!(include_str!("scripts/master_since.lua"));
 
 /// The scripts that are loaded on each new connection.
-pub(super) static SCRIPTS: [&Script; 11] = [
+pub(super) static SCRIPTS: [&Script; 12] = [
     &EXTEND,
     &RELEASE,
     &RELEASE_BATCH,
@@ -155,6 +156,7 @@ pub(super) static SCRIPTS: [&Script; 11] = [
     &PROPOSE,
     &RAISE,
     &EXTEND_FENCED,
+    &READERS,
 ];
 
 /// How a script is called.
@@ -211,6 +213,18 @@ pub(super) fn encode(
     let (more_keys, more_arguments) = marker_check.size();
     let channel = lists.channel();
     match command {
+        Command::Acquire { key, value, ttl } if key.is_shared() => {
+            let has_list = lists != WaitListAccess::Forbidden;
+            call_readers_script(key, Some(&key.gate()), has_list, call, ("acquire", value, *ttl), out);
+        }
+        Command::Extend { key, value, ttl, restore_missing, .. } if key.is_shared() => {
+            let action = if *restore_missing { "restore" } else { "extend" };
+            call_readers_script(key, None, false, call, (action, value, *ttl), out);
+        }
+        Command::Release { key, value, .. } if key.is_shared() => {
+            let has_list = lists != WaitListAccess::Forbidden;
+            call_readers_script(key, None, has_list, call, ("release", value, Ttl::ZERO), out);
+        }
         Command::Acquire { key, value, ttl } => {
             out.write_raw(b"*6\r\n$3\r\nSET\r\n");
             out.part(key.as_bytes());
@@ -319,6 +333,7 @@ pub(super) enum BatchKind {
 impl BatchKind {
     pub(super) fn of(command: &Command) -> Option<BatchKind> {
         match command {
+            _ if command.key().is_shared() => None,
             Command::Release { linger: Ttl::ZERO, notify: NotifyNext::Yes, .. } => Some(BatchKind::Release),
             Command::Extend { ttl, restore_missing, vote_check, .. } => Some(BatchKind::Extend {
                 ttl: *ttl,
@@ -385,6 +400,27 @@ pub(super) fn encode_batch<'a>(
             marker_check.arguments(ttl, out);
         }
     }
+}
+
+/// Calls `readers.lua`. Passes only the keys that the action needs: while a hash slot is being moved, a missing key makes a call fail.
+fn call_readers_script(
+    key: &Key,
+    gate: Option<&Key>,
+    has_list: bool,
+    call: ScriptCall,
+    (action, value, ttl): (&str, &Value, Ttl),
+    out: &mut Writer<'_>,
+) {
+    READERS.call(call, 2 + usize::from(gate.is_some()) + usize::from(has_list), 3, out);
+    out.part(key.as_bytes());
+    out.parts(&key.readers());
+    gate.into_iter().for_each(|gate| out.part(gate.as_bytes()));
+    if has_list {
+        out.parts(&key.wait_list());
+    }
+    out.part(action.as_bytes());
+    out.part(value.as_bytes());
+    out.number(ttl.as_millis());
 }
 
 /// Begins a call of `marker.lua`, with its key and the first seven arguments.
@@ -523,6 +559,11 @@ fn counter(parts: &[Wire]) -> Option<(i64, FencingToken)> {
 
 fn decode_plain(command: &Command, reply: Wire) -> Answer {
     match (command, reply) {
+        (Command::Acquire { key, .. }, reply) if key.is_shared() => match reply {
+            Wire::Int(1 | 2) => Answer::Granted,
+            Wire::Int(-1) => Answer::Denied,
+            _ => UNEXPECTED_REPLY,
+        },
         (Command::Acquire { .. }, Wire::Okay) => Answer::Granted,
         (Command::Acquire { .. }, Wire::Nil) => Answer::Denied,
         (Command::Propose { .. }, Wire::Int(1)) => Answer::GrantedWithToken,

@@ -20,6 +20,7 @@ use crate::node::{Listener, Node, NodeEvents, ReplySender};
 use crate::protocol::fencing::marker::{Nonce, Process, SharedConfig, VoteCheck};
 use crate::protocol::fencing::token::{FURTHEST_AHEAD, FencingToken};
 use crate::protocol::quorum::Quorum;
+use crate::protocol::readers::{READER_AT_GATE, WRITER_AT_GATE};
 use crate::protocol::restart_check::{RestartCheck, RestartProtection, Voters};
 use crate::protocol::round::RoundId;
 use crate::protocol::store::{LONGEST_LIST, Messenger, Precision, Store, WAIT_LIST_TTL};
@@ -283,9 +284,39 @@ fn trace() -> impl Strategy<Value = Vec<TraceStep>> {
     ];
     let step = prop_oneof![2 => wait, 5 => act().prop_map(TraceStep::Act)].prop_map(|step| vec![step]);
     let parts = prop_oneof![
-        30 => step, 1 => hand_over(), 1 => marker_recovery(), 2 => releases_at_once(), 2 => writes_at_once()
+        30 => step, 1 => hand_over(), 1 => marker_recovery(), 2 => releases_at_once(), 2 => writes_at_once(),
+        3 => readers()
     ];
     vec(parts, 1..40).prop_map(|parts| parts.concat())
+}
+
+/// Readers share one lock, while writers, waiters and an operator get in their way.
+fn readers() -> impl Strategy<Value = Vec<TraceStep>> {
+    key().prop_flat_map(|key| {
+        let (lock, shared) = (|| Just(key.clone()), || Just(key.shared()));
+        let (linger, retry_for, vote_check) = (Ttl::ZERO, Duration::ZERO, VoteCheck::ByClient);
+        let at_gate = |metadata| Value::new(LeaseId(4), &Signature::new("anna", Some(metadata)));
+        let gates = select([READER_AT_GATE, WRITER_AT_GATE].map(at_gate).to_vec());
+        let command = prop_oneof![
+            8 => (shared(), our_value(), ttl()).prop_map(|(key, value, ttl)| Command::Acquire { key, value, ttl }),
+            6 => (shared(), our_value(), ttl(), any::<bool>()).prop_map(move |(key, value, ttl, restore_missing)| {
+                Command::Extend { key, value, ttl, restore_missing, vote_check }
+            }),
+            6 => (shared(), our_value(), notify())
+                .prop_map(move |(key, value, notify)| Command::Release { key, value, linger, retry_for, notify }),
+            1 => (lock(), our_value(), ttl()).prop_map(|(key, value, ttl)| Command::Acquire { key, value, ttl }),
+            1 => (Just(key.gate()), gates, ttl()).prop_map(|(key, value, ttl)| Command::Acquire { key, value, ttl }),
+            2 => lock().prop_map(|key| Command::JoinWaitList { key, waited: Duration::ZERO }),
+            2 => lock().prop_map(|key| Command::Remove { key }),
+            4 => lock().prop_map(|key| Command::Inspect { key }),
+        ];
+        let step = prop_oneof![
+            8 => (any::<bool>(), command).prop_map(|(in_full, command)| TraceStep::Act(Act::Ask { in_full, command })),
+            1 => (1..=6u64).prop_map(|millis| TraceStep::Wait { millis }),
+            1 => (lock(), 0..=1u64).prop_map(|(key, earlier)| TraceStep::WaitForTheEnd { key, earlier, later: 0 }),
+        ];
+        vec(step, 1..20)
+    })
 }
 
 /// Several locks are held, some with waiters, and are released at once.
@@ -607,7 +638,15 @@ struct Played {
 impl Played {
     /// Checks that rare answers occurred, too. Only with enough test sequences.
     fn assert_all_was_seen(&self) {
-        const ALL: [&str; 37] = [
+        const ALL: [&str; 45] = [
+            "reader granted",
+            "reader denied",
+            "reader present",
+            "reader restored",
+            "reader missing",
+            "reader foreign",
+            "reader released",
+            "reader released, and a writer notified",
             "all extended at once",
             "some extended at once",
             "all accepted at once",
@@ -915,6 +954,19 @@ fn kind(act: &Act, said: &Said) -> Option<&'static str> {
         Said::Answers(answers, _) => return kind_of_all(answers),
         Said::Changed(_) | Said::Done => return None,
     };
+    if key_of(act).is_some_and(Key::is_shared) {
+        return Some(match answer.reply {
+            Answer::Granted => "reader granted",
+            Answer::Denied => "reader denied",
+            Answer::Present => "reader present",
+            Answer::Restored => "reader restored",
+            Answer::Missing => "reader missing",
+            Answer::Foreign => "reader foreign",
+            Answer::Deleted { others_wait: false } => "reader released",
+            Answer::Deleted { others_wait: true } => "reader released, and a writer notified",
+            _ => return None,
+        });
+    }
     if answer.votes_from.is_some() {
         let is_accepted = answer.reply == Answer::GrantedWithToken;
         return Some(if is_accepted { "accepted, and does not count" } else { "does not count" });

@@ -186,7 +186,9 @@ impl CommandPipeline {
         }
         let key = request.command.key();
         request.call = self.link.only_call.unwrap_or(request.call);
+        // If a reader is refused, the cause is usually another permission than that of the wait list.
         request.has_list = request.command.concerns_list()
+            && !key.is_shared()
             && self.link.wait_list_access(key, self.notifications.channel()) != WaitListAccess::Forbidden;
         if let Some(kind) = request.batch_kind() {
             let (own, other) = match kind {
@@ -303,7 +305,8 @@ fn encode_requests(
 
 impl CommandRequest {
     pub(super) fn new(command: Command, reply: ReplySender) -> Self {
-        let tracks_key = matches!(command, Command::Extend { .. } | Command::Follow { .. });
+        let tracks_key =
+            matches!(command, Command::Extend { .. } | Command::Follow { .. }) && !command.key().is_shared();
         CommandRequest {
             command,
             reply,

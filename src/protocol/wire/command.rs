@@ -31,6 +31,9 @@ pub enum NotifyNext {
 
 /// A command to one node.
 ///
+/// With a [shared key](Key::shared), `Acquire`, `Extend` and `Release` are about one [reader](crate::protocol::readers). Its release ignores
+/// `linger` and `notify`: the last reader always notifies a waiter, who may have seen other readers on a majority.
+///
 /// To add a command, change these files. The compiler names most other places that must handle the command and its answers.
 ///
 /// 1. `protocol/wire/command.rs` and `answer.rs`: the command, and its possible answers.
@@ -170,7 +173,7 @@ impl Command {
     /// Returns whether the command also reads or changes the wait list.
     pub fn concerns_list(&self) -> bool {
         match self {
-            Command::Release { notify, .. } => *notify != NotifyNext::No,
+            Command::Release { key, notify, .. } => *notify != NotifyNext::No || key.is_shared(),
             Command::JoinWaitList { .. } | Command::LeaveWaitList { .. } => true,
             Command::Acquire { .. }
             | Command::Extend { .. }

@@ -16,6 +16,12 @@ const FENCE_MARK: &[u8] = b"#fence:";
 /// The same for the proclamation of a leader.
 const LEADER_MARK: &[u8] = b"#leader:";
 
+/// The same for the readers of a lock.
+const READERS_MARK: &[u8] = b"#readers:";
+
+/// Precedes the resource in the name of a gate.
+const GATE: &[u8] = b"rwlock:";
+
 /// The same for the record of a job that is done.
 const DONE_MARK: &[u8] = b"#done:";
 
@@ -30,6 +36,8 @@ struct Name {
     bytes: Box<[u8]>,
     /// Length of the namespace in bytes.
     namespace: usize,
+    /// See [`Key::shared`].
+    is_shared: bool,
 }
 
 impl Key {
@@ -52,7 +60,17 @@ impl Key {
     }
 
     fn named(bytes: Box<[u8]>, namespace: usize) -> Self {
-        Key(Arc::new(Name { bytes, namespace }))
+        Key(Arc::new(Name { bytes, namespace, is_shared: false }))
+    }
+
+    /// Returns the same lock key for one of its [readers](crate::protocol::readers). Both keys are equal, so their commands keep their order.
+    #[must_use]
+    pub fn shared(&self) -> Self {
+        Key(Arc::new(Name { bytes: self.0.bytes.clone(), is_shared: true, ..*self.0 }))
+    }
+
+    pub fn is_shared(&self) -> bool {
+        self.0.is_shared
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -78,6 +96,17 @@ impl Key {
         [self.namespace(), LEADER_MARK, self.resource()]
     }
 
+    /// Returns the name of the key with the readers, in parts: `{namespace}#readers:{resource}`.
+    pub fn readers(&self) -> [&[u8]; 3] {
+        [self.namespace(), READERS_MARK, self.resource()]
+    }
+
+    /// Returns the lock that orders the readers and writers of this one: `{namespace}:rwlock:{resource}`.
+    pub fn gate(&self) -> Self {
+        let (start, resource) = self.0.bytes.split_at(self.0.bytes.len() - self.resource().len());
+        Key::named([start, GATE, resource].concat().into(), self.0.namespace)
+    }
+
     /// Returns the name of the marker, in parts: `{namespace}#node`.
     pub fn marker(&self) -> [&[u8]; 2] {
         [self.namespace(), MARKER]
@@ -88,7 +117,8 @@ impl Key {
         let tag = tag.0.as_bytes();
         // With an empty namespace, the name of the lock follows the tag.
         let separator: &[u8] = if self.0.namespace == 0 { b":" } else { b"" };
-        Key::named([tag, separator, self.as_bytes()].concat().into(), tag.len() + self.0.namespace)
+        let bytes = [tag, separator, self.as_bytes()].concat().into();
+        Key(Arc::new(Name { bytes, namespace: tag.len() + self.0.namespace, is_shared: self.0.is_shared }))
     }
 
     fn resource(&self) -> &[u8] {
@@ -177,6 +207,9 @@ mod tests {
             assert_eq!(key.as_bytes(), lock.as_bytes());
             assert_eq!(key.wait_list().concat(), list.as_bytes());
             assert_eq!(key.marker().concat(), marker.as_bytes());
+            let shared = Key::of_lock(namespace, b"a").shared().tagged(&tag);
+            assert!(shared.is_shared() && shared == key && !shared.gate().is_shared());
+            assert_eq!(shared.gate(), Key::of_lock(namespace, b"rwlock:a").tagged(&tag));
             let without_tag = &key.wait_list().concat()[tag.as_str().len()..];
             assert_eq!(Key::of_wait_list(without_tag), Some(Key::of_lock(namespace, b"a")));
         }

@@ -1,0 +1,66 @@
+//! The readers of a reader-writer lock. **A writer holds the ordinary lock, and all readers together look like one ordinary holder.**
+//!
+//! | key | content |
+//! |---|---|
+//! | `NAMESPACE:NAME` | the value of the writer, or [`READERS`], which lives until the latest end of a reader |
+//! | `NAMESPACE#readers:NAME` | the value of each reader, and its end on the node's clock |
+//! | `NAMESPACE:rwlock:NAME` | the *gate*: an ordinary lock that only decides the order. See `client/rwlock.rs` |
+//!
+//! A reader is an ordinary claim with a [shared key](super::wire::Key::shared). Only the nodes treat it differently:
+//!
+//! 1. If the lock key has another value than [`READERS`], the reader changes nothing.
+//! 2. A *new* reader is also denied while a writer has the gate, or while other readers hold the lock and it has a wait list.
+//! 3. If the lock key is missing, all former readers are forgotten: a writer may have held the lock since then.
+//! 4. The end of a reader never moves back.
+//! 5. The release of the last reader deletes the lock key, and notifies a waiter.
+//!
+//! # Why do a reader and a writer never hold the lock together?
+//!
+//! Each needs a majority, so they have a node in common. There, the lock key has only one value, and outlives each reader that the node
+//! has confirmed. A reader's `ttl` is at most `max_ttl`, so the [wait after a restart](super::restart_check) covers it. The gate and
+//! rule 2 only affect the order.
+
+use std::collections::BTreeMap;
+
+use super::time::Instant;
+use super::wire::Value;
+
+/// The value of a lock key that readers hold. All versions show it as the holder `readers`. No attempt has this `LeaseId`.
+pub const READERS: &[u8] = b"00000000000000000000000000000000:readers";
+
+/// The metadata of a gate that a writer has.
+pub const WRITER_AT_GATE: &str = "write";
+
+/// The same for a reader.
+pub const READER_AT_GATE: &str = "read";
+
+/// The readers of one lock on one node, and their ends.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Readers(BTreeMap<Value, Instant>);
+
+impl Readers {
+    /// Unlike a key, a reader does not last through the millisecond of its end: see `Precision::Early`.
+    pub fn remove_expired(&mut self, now: Instant) {
+        self.0.retain(|_, end| now < *end);
+    }
+
+    pub fn contains(&self, reader: &Value) -> bool {
+        self.0.contains_key(reader)
+    }
+
+    /// Adds a reader, or moves its end forward.
+    pub fn keep_until(&mut self, reader: &Value, until: Instant) {
+        let end = self.0.entry(reader.clone()).or_insert(until);
+        *end = until.max(*end);
+    }
+
+    pub fn remove(&mut self, reader: &Value) -> bool {
+        self.0.remove(reader).is_some()
+    }
+
+    pub fn latest_end(&self) -> Option<Instant> {
+        self.0.values().max().copied()
+    }
+}
+
+open_to_simulator!("readers.rs");
