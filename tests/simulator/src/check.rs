@@ -18,6 +18,8 @@ use crate::protocol::wire::{Command, NodeIndex, Value};
 pub enum Violation {
     /// Two clients believed at the same time that they hold the lock.
     TwoHolders(ClientIndex, ClientIndex),
+    /// A reader has changed the key of a writer.
+    ReplacedWriter(ClientIndex),
     /// A lock was valid again after its validity had ended.
     Revived(ClientIndex),
     /// A validity ended earlier than announced, without a release or a loss.
@@ -61,6 +63,7 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Violation::TwoHolders(one, other) => write!(f, "c{} and c{} hold at once", one + 1, other + 1),
+            Violation::ReplacedWriter(client) => write!(f, "c{} changed the key of a writer", client + 1),
             Violation::Revived(client) => {
                 write!(f, "the lock of c{} had ended, and is valid again", client + 1)
             }
@@ -140,13 +143,18 @@ impl Checker {
     pub fn look(&mut self, world: &World) -> Result<(), Violation> {
         let clients = world.scope().clients;
         self.seen.resize(clients, Seen::default());
-        let mut holder = None;
+        if let Some(reader) = world.intruder {
+            return Err(Violation::ReplacedWriter(reader));
+        }
         for note in world.notes() {
             self.check(world, note)?;
         }
         for client in 0..clients {
             let holds_until = world.holds_until(client);
-            let other = holds_until.and_then(|_| holder.replace(client));
+            let is_rival = |other: &usize| {
+                !world.scope().are_readers(*other, client) && world.holds_until(*other).is_some()
+            };
+            let other = holds_until.and_then(|_| (0..client).rfind(is_rival));
             if let Some(other) = other.filter(|other| self.must_exclude(world, *other, client)) {
                 return Err(Violation::TwoHolders(other, client));
             }
@@ -249,7 +257,10 @@ impl Checker {
                 let seen = &mut self.seen[*client];
                 (seen.released, seen.valid_until) = (None, world.holds_until(*client));
                 for (other, seen) in self.seen.iter_mut().enumerate() {
-                    if other != *client && seen.valid_until.is_some() {
+                    if other != *client
+                        && !world.scope().are_readers(other, *client)
+                        && seen.valid_until.is_some()
+                    {
                         seen.another_won_at.get_or_insert(world.local(other));
                     }
                 }

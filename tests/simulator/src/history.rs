@@ -55,6 +55,8 @@ pub struct Reached {
     pub won_again: u64,
     /// Locks won right after another client had released, and had notified a waiter.
     pub handed_over: u64,
+    /// Locks won by a reader while another reader held the lock.
+    pub shared: u64,
     /// Jobs that a client reported as done.
     pub done: u64,
     /// Jobs that a client skipped.
@@ -74,6 +76,7 @@ impl Reached {
         self.failed += other.failed;
         self.won_again += other.won_again;
         self.handed_over += other.handed_over;
+        self.shared += other.shared;
         self.done += other.done;
         self.skipped += other.skipped;
     }
@@ -133,6 +136,12 @@ pub fn random_with_young_nodes(seed: u64, most: usize) -> History {
 /// Runs a random history in which clients run a job once.
 pub fn random_with_jobs(seed: u64, most: usize) -> History {
     let scope = Arc::new(Scope::drawn_with_jobs(seed));
+    live(&scope, &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history with readers and writers.
+pub fn random_with_readers(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_readers(seed));
     live(&scope, &mut Seeded::new(seed), most)
 }
 
@@ -271,6 +280,10 @@ impl Life {
         for note in self.world.notes() {
             self.reached.note(note);
             self.ends.note(note, &mut self.reached);
+            if let Note::Told { client, notice: Notice::Won } = note {
+                let holds = |other: usize| other != *client && self.world.holds_until(other).is_some();
+                self.reached.shared += u64::from((0..self.world.scope().readers).any(holds));
+            }
         }
         self.checker.look(&self.world)
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use simulator::fault::FaultClass;
 use simulator::history::{
     History, Reached, random, random_in_new_namespace, random_with_failovers, random_with_fences,
-    random_with_jobs, random_with_young_nodes,
+    random_with_jobs, random_with_readers, random_with_young_nodes,
 };
 use simulator::mutant::Mutant;
 use simulator::timeline::Timeline;
@@ -25,6 +25,7 @@ usage: cargo run -p simulator -- [OPTIONS]
   --fences        use locks with fencing tokens
   --new           use locks with fencing tokens, in a namespace that is new
   --jobs          let clients run a job once
+  --readers       let some clients share the lock as readers
   --failovers     let Sentinels replace the masters of nodes
   --young         use nodes that often restart all at once, with the default restart protection
   --mutant NAME   plant a mistake, which must be found; `all` plants one after the other
@@ -89,6 +90,7 @@ struct Options {
     failovers: bool,
     new: bool,
     jobs: bool,
+    readers: bool,
     picture: Option<PathBuf>,
 }
 
@@ -106,6 +108,7 @@ impl Options {
             failovers: false,
             new: false,
             jobs: false,
+            readers: false,
             picture: None,
         };
         let mut words = std::env::args().skip(1);
@@ -117,10 +120,13 @@ impl Options {
                 "--failovers" => options.failovers = true,
                 "--new" => options.new = true,
                 "--jobs" => options.jobs = true,
+                "--readers" => options.readers = true,
                 _ => {}
             }
-            if matches!(word.as_str(), "--show" | "--fences" | "--young" | "--failovers" | "--new" | "--jobs")
-            {
+            if matches!(
+                word.as_str(),
+                "--show" | "--fences" | "--young" | "--failovers" | "--new" | "--jobs" | "--readers"
+            ) {
                 continue;
             }
             let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;
@@ -166,6 +172,9 @@ impl Options {
         }
         if self.jobs && mutant.is_none() {
             return random_with_jobs(seed, self.steps);
+        }
+        if self.readers && mutant.is_none() {
+            return random_with_readers(seed, self.steps);
         }
         if self.failovers && mutant.is_none() {
             return random_with_failovers(seed, self.steps);
@@ -252,6 +261,7 @@ impl Options {
             ("--fences ", self.fences),
             ("--new ", self.new),
             ("--jobs ", self.jobs),
+            ("--readers ", self.readers),
             ("--young ", self.young),
             ("--failovers ", self.failovers),
         ];

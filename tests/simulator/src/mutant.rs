@@ -13,6 +13,7 @@ use crate::protocol::claim::Claim;
 use crate::protocol::event::{Action, Event, Notice, Phase, RandomNumbers};
 use crate::protocol::fencing::marker::VoteCheck;
 use crate::protocol::fencing::token::FencingToken;
+use crate::protocol::readers::READERS;
 use crate::protocol::restart_check::{InfoReply, SETTLED, Voters};
 use crate::protocol::round::{Round, RoundId};
 use crate::protocol::settings::LockConfig;
@@ -131,11 +132,23 @@ pub enum Mutant {
     OneRecordIsEnough,
     /// A job that was stopped, because its lock was lost, is recorded as done.
     StoppedJobIsRecorded,
+    /// The lock key expires with the reader that came last, not with the one that ends last.
+    LastReaderDecides,
+    /// The release of any reader deletes the lock key.
+    FirstReleaseFreesAll,
+    /// A reader that checks its key moves its end back.
+    CheckShortensReader,
+    /// A reader restores its key over that of a writer.
+    RestoredReaderReplacesWriter,
+    /// If the lock key is missing, the next reader revives the former ones.
+    FormerReadersReturn,
+    /// A reader counts the votes of nodes that cannot vote yet.
+    ReaderIgnoresRestartWait,
 }
 
 impl Mutant {
     /// All mistakes.
-    pub const ALL: [Mutant; 53] = [
+    pub const ALL: [Mutant; 59] = [
         Mutant::ReusedLeaseId,
         Mutant::ValidFromTheReply,
         Mutant::StartMovedInTheOrderedRetry,
@@ -189,6 +202,12 @@ impl Mutant {
         Mutant::JobStartsWithOneAnswer,
         Mutant::OneRecordIsEnough,
         Mutant::StoppedJobIsRecorded,
+        Mutant::LastReaderDecides,
+        Mutant::FirstReleaseFreesAll,
+        Mutant::CheckShortensReader,
+        Mutant::RestoredReaderReplacesWriter,
+        Mutant::FormerReadersReturn,
+        Mutant::ReaderIgnoresRestartWait,
     ];
 
     /// Whether the mistake is about fenced locks.
@@ -219,6 +238,19 @@ impl Mutant {
                 | Mutant::JobStartsWithOneAnswer
                 | Mutant::OneRecordIsEnough
                 | Mutant::StoppedJobIsRecorded
+        )
+    }
+
+    /// Whether the mutant is about readers.
+    pub fn is_of_readers(self) -> bool {
+        matches!(
+            self,
+            Mutant::LastReaderDecides
+                | Mutant::FirstReleaseFreesAll
+                | Mutant::CheckShortensReader
+                | Mutant::RestoredReaderReplacesWriter
+                | Mutant::FormerReadersReturn
+                | Mutant::ReaderIgnoresRestartWait
         )
     }
 
@@ -268,7 +300,9 @@ impl Mutant {
     pub fn kinds(self) -> &'static [FaultClass] {
         match self {
             // This mistake is harmless unless an operator deletes keys.
-            Mutant::HealedCountsAtOnce => &[FaultClass::Deletions, FaultClass::Pauses, FaultClass::Stalls],
+            Mutant::HealedCountsAtOnce | Mutant::FormerReadersReturn => {
+                &[FaultClass::Deletions, FaultClass::Pauses, FaultClass::Stalls]
+            }
             _ if self.is_of_fences() => &FaultClass::HARMLESS_TO_STRICT_KINDS,
             _ => &FaultClass::HARMLESS,
         }
@@ -282,7 +316,7 @@ impl Mutant {
             Mutant::StartMovedInTheOrderedRetry => scope.keep_to_the_end(),
             // After an operator deletes the lock, two clients may hold it. This mistake is about something else: a lost lock must
             // not become valid again.
-            Mutant::HealedCountsAtOnce => scope.forbids_two_holders = false,
+            Mutant::HealedCountsAtOnce | Mutant::FormerReadersReturn => scope.forbids_two_holders = false,
             // This mistake becomes visible if a node restarts without its data, and a new client connects to it less than a ttl
             // later.
             Mutant::UptimeTakenAsExact => {
@@ -318,6 +352,11 @@ impl Mutant {
                     faults: vec![(FaultClass::Amnesia, 1)],
                     ..StepWeights::default()
                 };
+            }
+            // This mutant becomes visible if a second reader has the shorter ttl, and the first one is not renewed.
+            Mutant::LastReaderDecides => {
+                scope.keep_to_the_end();
+                (scope.clients, scope.readers) = (3, 2);
             }
             Mutant::TokenAboveTheLargest => scope.corrupt_tokens(),
             // These mistakes become visible if a server returns soon after another one has granted the lock.
@@ -434,6 +473,7 @@ impl Mutant {
                     Mutant::WaitingNodeCounts | Mutant::NodeWithoutMarkerVotes => {
                         answer.votes_from = None;
                     }
+                    Mutant::ReaderIgnoresRestartWait if claim.is_reader() => answer.votes_from = None,
                     Mutant::MaximumOfCounters | Mutant::VotedCountsAsAccepted => {
                         if let Some(Answer::GrantedWithoutToken(_)) = answer.eligible() {
                             *answer = Answer::GrantedWithToken.into();
@@ -632,6 +672,7 @@ impl Mutant {
         messenger: &mut dyn Messenger,
     ) -> NodeAnswer {
         match (self, command) {
+            _ if command.key().is_shared() => self.execute_for_reader(store, time, command, messenger),
             (Mutant::ExtensionShortens, Command::Extend { key, value, ttl, .. }) => {
                 let answer = store.apply(time, command, messenger);
                 if answer == Answer::Present.into() {
@@ -696,6 +737,50 @@ impl Mutant {
             }
             _ => store.apply(time, command, messenger),
         }
+    }
+
+    fn execute_for_reader(
+        self,
+        store: &mut Store,
+        time: Instant,
+        command: &Command,
+        messenger: &mut dyn Messenger,
+    ) -> NodeAnswer {
+        let (key, readers) = (command.key(), Value::from_wire(READERS));
+        let holder = store.key_state(time, key).map(|seen| seen.value);
+        match (self, command) {
+            (Mutant::RestoredReaderReplacesWriter, Command::Extend { restore_missing: true, .. })
+                if holder.as_ref() != Some(&readers) =>
+            {
+                store.remove(time, key);
+            }
+            (Mutant::FormerReadersReturn, Command::Acquire { ttl, .. }) if holder.is_none() => {
+                store.put(time, key, &readers, ttl.as_duration());
+            }
+            _ => {}
+        }
+        let answer = store.apply(time, command, messenger);
+        match (self, command, &answer.reply) {
+            (Mutant::LastReaderDecides, Command::Acquire { ttl, .. }, Answer::Granted) => {
+                store.put(time, key, &readers, ttl.as_duration());
+            }
+            (Mutant::FormerReadersReturn, _, Answer::Denied) if holder.is_none() => {
+                store.remove(time, key);
+            }
+            (Mutant::FirstReleaseFreesAll, _, Answer::Deleted { .. }) => _ = store.remove(time, key),
+            (Mutant::CheckShortensReader, Command::Extend { value, ttl, .. }, Answer::Present) => {
+                let (linger, retry_for, notify) = (Ttl::ZERO, Duration::ZERO, NotifyNext::No);
+                let release =
+                    Command::Release { key: key.clone(), value: value.clone(), linger, retry_for, notify };
+                let (key, value, vote_check) = (key.clone(), value.clone(), VoteCheck::ByClient);
+                let restore = Command::Extend { key, value, ttl: *ttl, restore_missing: true, vote_check };
+                for command in [release, restore] {
+                    store.apply(time, &command, messenger);
+                }
+            }
+            _ => {}
+        }
+        answer
     }
 
     /// Whether the mistake changes how nodes behave.

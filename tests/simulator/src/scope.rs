@@ -25,6 +25,8 @@ pub struct Scope {
     pub nodes: usize,
     /// The number of clients that want the lock.
     pub clients: usize,
+    /// How many of the first clients are readers.
+    pub readers: usize,
     /// The acquire calls that clients can make. They all have the same `max_ttl` and drift.
     pub options: Vec<AcquireCall>,
     /// How precisely nodes expire keys.
@@ -181,6 +183,7 @@ impl Scope {
         let mut scope = Scope {
             nodes,
             clients,
+            readers: 0,
             options: drawn_wishes(&mut chance, nodes),
             precision: chance.one_of(&[Precision::Early, Precision::Milliseconds]),
             protection: RestartProtection::Strict,
@@ -216,6 +219,9 @@ impl Scope {
             }
             if mutant.is_of_young_nodes() {
                 scope.restart_often();
+            }
+            if mutant.is_of_readers() {
+                scope.draw_readers(seed);
             }
             mutant.tune(&mut scope);
         }
@@ -261,6 +267,34 @@ impl Scope {
     /// Whether clients ask Sentinels which server is the master of a node, and since when.
     pub(super) fn has_sentinels(&self) -> bool {
         self.weather.faults.iter().any(|(class, _)| *class == FaultClass::Failovers)
+    }
+
+    /// Draws a scope with readers, and with plain or fenced writers. Some seeds have failovers or young nodes.
+    pub fn drawn_with_readers(seed: u64) -> Scope {
+        let mut scope = match seed % 5 {
+            0 => Scope::drawn_with_fences(seed, &FaultClass::HARMLESS),
+            1 => Scope::drawn_with_young_nodes(seed),
+            // The even seeds have plain locks. `FLUSHALL` is not harmless to readers.
+            2 => Scope::drawn_with_failovers(seed.wrapping_mul(2)),
+            _ => Scope::drawn(seed, &FaultClass::HARMLESS, None),
+        };
+        scope.draw_readers(seed);
+        scope
+    }
+
+    /// Makes at least one client a reader, and leaves at least one writer.
+    pub fn draw_readers(&mut self, seed: u64) {
+        let below = Seeded::new(seed ^ 0x4ead_e450_0000_0000).below(self.clients as u64) as usize;
+        self.readers = (below + 1).min(self.clients - 1);
+    }
+
+    pub(super) fn is_reader(&self, client: usize) -> bool {
+        client < self.readers
+    }
+
+    /// Whether these clients may hold the lock together.
+    pub(super) fn are_readers(&self, one: usize, other: usize) -> bool {
+        self.is_reader(one) && self.is_reader(other)
     }
 
     /// Draws a scope in which clients run a job once.
@@ -509,6 +543,7 @@ impl Small {
         Scope {
             nodes: self.nodes,
             clients: self.clients,
+            readers: 0,
             options: vec![AcquireCall { config, wait: self.waits.then_some(TTL), without_restarts: false }],
             precision: Precision::Exact,
             protection: RestartProtection::Strict,

@@ -44,6 +44,8 @@ pub struct World {
     breaks: u32,
     /// Whether anything other than the protocol may have removed a key, or restored an old one.
     memory_changed: bool,
+    /// The reader whose command has changed the key of a writer in the last step.
+    pub(super) intruder: Option<ClientIndex>,
     notes: Vec<Note>,
 }
 
@@ -58,6 +60,7 @@ impl World {
             faults: 0,
             breaks: 0,
             memory_changed: false,
+            intruder: None,
             notes: Vec::new(),
             scope,
         };
@@ -85,6 +88,7 @@ impl World {
 
     fn happen(&mut self, step: Step) {
         self.notes.clear();
+        self.intruder = None;
         match step {
             Step::Pass(span) => self.now = self.after(span),
             Step::Begin { client, wish } => self.begin(client, wish),
@@ -257,7 +261,7 @@ impl World {
     pub fn standing(&self) -> Vec<(NodeIndex, Value, bool)> {
         let mut standing = Vec::new();
         for (node, server) in self.servers.iter().enumerate() {
-            let keys = server.store.keys(server.time(self.now)).filter(|(key, _)| **key == Self::key());
+            let keys = server.store.holders(server.time(self.now)).filter(|(key, _)| **key == Self::key());
             standing.extend(keys.map(|(_, value)| (node, value.clone(), server.late.contains(value))));
         }
         standing

@@ -13,7 +13,7 @@ use simulator::choose::{Replay, Seeded};
 use simulator::fault::{Fault, FaultClass};
 use simulator::history::{
     History, Reached, live, random, random_in_new_namespace, random_with_failovers, random_with_fences,
-    random_with_jobs, random_with_young_nodes,
+    random_with_jobs, random_with_readers, random_with_young_nodes,
 };
 use simulator::mutant::Mutant;
 use simulator::protocol::restart_check::RestartProtection;
@@ -76,6 +76,31 @@ fn histories_of_jobs_have_no_violations() {
     println!("{} histories of jobs: {reached:?}", histories());
     for (what, count) in [("done", reached.done), ("skipped", reached.skipped)] {
         assert!(count > histories() / 2, "only {count} jobs {what}");
+    }
+}
+
+/// Guarantee: Readers or one writer
+#[test]
+fn histories_of_readers_have_no_violations() {
+    let mut reached = Reached::default();
+    for seed in 0..histories() {
+        let history = random_with_readers(seed, STEPS);
+        assert!(history.violation.is_none(), "seed {seed}: {}", history.shrunk());
+        reached.add(history.reached);
+    }
+    println!("{} histories of readers: {reached:?}", histories());
+    assert!(reached.shared > histories() / 4 && reached.lost > histories() / 4, "{reached:?}");
+}
+
+/// After an operator has deleted the lock, a writer can overlap a reader. But that reader must not be renewed.
+#[test]
+fn deleted_readers_stay_lost() {
+    for seed in 0..histories() / 2 {
+        let mut scope = Scope::drawn(seed, Mutant::FormerReadersReturn.kinds(), None);
+        scope.draw_readers(seed);
+        scope.forbids_two_holders = false;
+        let history = live(&Arc::new(scope), &mut Seeded::new(seed), STEPS);
+        assert!(history.violation.is_none(), "seed {seed}: {}", history.shrunk());
     }
 }
 
@@ -295,6 +320,12 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::JobStartsWithOneAnswer, 4_116),
     (Mutant::OneRecordIsEnough, 1_016),
     (Mutant::StoppedJobIsRecorded, 11),
+    (Mutant::LastReaderDecides, 68),
+    (Mutant::FirstReleaseFreesAll, 0),
+    (Mutant::CheckShortensReader, 42),
+    (Mutant::RestoredReaderReplacesWriter, 4),
+    (Mutant::FormerReadersReturn, 3),
+    (Mutant::ReaderIgnoresRestartWait, 290),
 ];
 
 #[test]

@@ -17,6 +17,10 @@ impl Claim {
         }
     }
 
+    pub fn is_reader(&self) -> bool {
+        self.key.is_shared()
+    }
+
     /// When a held lock is reported as lost, if no renewal succeeds before.
     pub fn lost_at(&self) -> Option<Instant> {
         Some(self.valid_until()? - self.config.margin)

@@ -17,6 +17,16 @@ impl Store {
         self.entries.values().map(|entry| (&entry.value, entry.expires_at))
     }
 
+    /// The value of each key. Instead of the common value of readers, their own values.
+    pub fn holders(&self, now: Instant) -> impl Iterator<Item = (&Key, &Value)> {
+        self.keys(now).flat_map(move |(key, value)| {
+            let readers = self.readers.get(key).filter(|_| value.as_bytes() == READERS);
+            let own = readers.is_none().then_some(value);
+            let readers = readers.into_iter().flat_map(move |readers| readers.values(self.precision.read(now)));
+            own.into_iter().chain(readers).map(move |value| (key, value))
+        })
+    }
+
     /// The token that the next one must exceed, and the largest token that this node accepted for the resource.
     pub fn counters(&mut self, time: Instant, key: &Key) -> (FencingToken, Option<FencingToken>) {
         let counter = self.counter(self.precision.read(time), key);

@@ -12,6 +12,7 @@ use crate::protocol::claim::Claim;
 use crate::protocol::event::{Action, Event, Notice, Phase, RandomNumbers, Ticket};
 use crate::protocol::restart_check::{RestartCheck, Voters};
 use crate::protocol::session::Session;
+use crate::protocol::settings::{LockConfig, WaitBy};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, LeaseId, NodeIndex, Signature, Waiter};
 use crate::scope::{START, Scope};
@@ -156,9 +157,16 @@ impl World {
         let (config, patience) = self.scope.options[wish].at(now);
         let signature = Signature::new(&name(client), None);
         let latest = patience.ends_at_latest();
-        let mut claim = Claim::new(Self::key(), signature, config, patience);
+        let mut claim = if self.scope.is_reader(client) {
+            // As in `client/rwlock.rs`. The gate only delays claims, so it is left out.
+            let wait_by = WaitBy::Polling(Duration::from_millis(100));
+            let config = LockConfig { wait_by, hold_at_least: Duration::ZERO, ..(*config).clone() };
+            Claim::new(Self::key().shared(), signature, config.into(), patience)
+        } else {
+            Claim::new(Self::key(), signature, config, patience)
+        };
         let state = &mut self.clients[client];
-        if let Some(strict) = &state.strict {
+        if let Some(strict) = state.strict.as_ref().filter(|_| !claim.is_reader()) {
             claim = claim.of_kind(strict.kind());
         }
         if state.others_wait_until.is_some_and(|until| now < until) {

@@ -12,6 +12,7 @@ use crate::mutant::Mutant;
 use crate::part::Part;
 use crate::protocol::event::Event;
 use crate::protocol::fencing::marker::{Process, VoteCheck};
+use crate::protocol::readers::READERS;
 use crate::protocol::restart_check::InfoReply;
 use crate::protocol::round::RoundId;
 use crate::protocol::session::SentCommand;
@@ -227,11 +228,17 @@ impl World {
             Request::Hello => Reply::Hello(server.info_reply(time)),
             Request::Command(command) => {
                 let refused = full && server.would_set(time, &command);
+                let key = command.key();
+                let seen = key.is_shared().then(|| server.store.key_state(time, key)).flatten();
+                let writer = seen.filter(|seen| seen.value.as_bytes() != READERS);
                 let answer = match mutant {
                     _ if refused => Answer::Unknown(Unknown::Refused(Refusal::OutOfMemory)).into(),
                     Some(mutant) => mutant.execute(&mut server.store, time, &command, &mut post),
                     None => server.store.apply(time, &command, &mut post),
                 };
+                if writer.is_some() && server.store.key_state(time, key) != writer {
+                    self.intruder = Some(id.client);
+                }
                 server.had_record |= answer.reply == Answer::Restored && *command.key() == Self::record();
                 // A release of the same value may already be in flight. If the connection then breaks, the client may stop
                 // repeating the release before this key expires.

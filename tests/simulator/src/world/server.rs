@@ -293,7 +293,7 @@ impl Server {
     /// Becomes a server that was replaced earlier.
     fn be(&mut self, former: Former) {
         let Former { store, process, history, always_master, started_with_data, started_at } = former;
-        self.late.extend(store.keys(Instant::from_nanos(0)).map(|(_, value)| value.clone()));
+        self.late.extend(store.holders(Instant::from_nanos(0)).map(|(_, value)| value.clone()));
         (self.store, self.process, self.history, self.up) = (store, process, history, true);
         (self.always_master, self.started_with_data, self.started_at) =
             (always_master, started_with_data, started_at);
@@ -325,7 +325,7 @@ impl Server {
 
     pub(super) fn old_store(&mut self) -> Store {
         let old = self.copy.clone().unwrap_or_else(|| self.empty_store());
-        self.late.extend(old.keys(Instant::from_nanos(0)).map(|(_, value)| value.clone()));
+        self.late.extend(old.holders(Instant::from_nanos(0)).map(|(_, value)| value.clone()));
         old
     }
 }
