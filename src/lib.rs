@@ -17,6 +17,7 @@
 //! |---|---|
 //! | lock a resource across machines | [`Redlock::mutex`] |
 //! | lock several resources together, without deadlocks | [`Redlock::mutex_all`] |
+//! | let many clients read, or one write | [`Redlock::rwlock`] |
 //! | run at most N jobs at a time, over all machines | [`Redlock::semaphore`] |
 //! | run code under a lock, and stop it if the lock is lost | [`Mutex::run`] |
 //! | let your database reject a client that lost its lock | [`Redlock::fenced_mutex`] |
@@ -91,6 +92,7 @@ pub use api::lock::inspect::Inspection;
 pub use api::lock::list::{ListedLock, LockList};
 pub use api::lock::mutex::Mutex;
 pub use api::lock::run::Finished;
+pub use api::lock::rwlock::RwLock;
 pub use api::lock::semaphore::Semaphore;
 pub use api::lock::set::MutexAll;
 pub use api::once::{JobResult, JobStatus, Once, OnceJob, Skipped};

@@ -13,6 +13,7 @@ use crate::api::election::Election;
 use crate::api::lock::fenced::FencedMutex;
 use crate::api::lock::list::{LockList, list};
 use crate::api::lock::mutex::Mutex;
+use crate::api::lock::rwlock::RwLock;
 use crate::api::lock::semaphore::Semaphore;
 use crate::api::lock::set::MutexAll;
 use crate::api::once::OnceJob;
@@ -91,6 +92,11 @@ impl Redlock {
         let names: BTreeSet<Vec<u8>> =
             resources.into_iter().map(|resource| resource.as_ref().to_vec()).collect();
         MutexAll::new(names.iter().map(|name| self.mutex(name)).collect())
+    }
+
+    /// Creates a reader-writer lock for a resource: any number of readers, or one writer. No I/O.
+    pub fn rwlock(&self, resource: impl AsRef<[u8]>) -> RwLock {
+        RwLock::new(self.mutex(resource))
     }
 
     /// Creates a semaphore: at most `permits` clients hold one of its permits at the same time. From 1 to 256 permits. No I/O.

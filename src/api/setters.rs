@@ -84,7 +84,7 @@ macro_rules! setters {
                 self.edit(|request| request.metadata = Some(metadata.clone()))
             }
 
-            /// The name of a group of locks in metrics and spans: `mutex` or `semaphore` by default. Use one name for many resources, such as
+            /// The name of a group of locks in metrics and spans: `mutex`, `semaphore`, `read` or `write` by default. Use one name for many resources, such as
             /// `invoices` for all `invoices/{id}`, because monitoring systems store the numbers of each group separately.
             ///
             /// With the feature `metrics`, the library reports to the recorder of the crate [`metrics`](https://docs.rs/metrics): for example, how long calls wait,

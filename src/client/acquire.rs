@@ -57,44 +57,52 @@ impl LockRequest {
     /// Waits for the lock. Several locks can share a [`deadline`](Self::deadline).
     pub(crate) async fn acquire(&self, deadline: AcquireDeadline) -> Result<Hold, AcquireError> {
         let checked = self.check()?;
-        self.call(&checked.key, async {
-            let (key, mut max_waiters) = (&checked.key, self.max_waiters);
-            loop {
-                let position = tokio::select! {
-                    biased;
-                    position = self.wait_for_turn(key, max_waiters) => position?,
-                    () = sleep_until(&*self.client.context.clock, deadline.ends_at()) => {
-                        let cause = self.client.queue.cause(key);
-                        let cause = cause.unwrap_or_else(|| Cause::no_answer(&checked.config, self.now()));
-                        return Err(cause.into_error(key, self.now()));
-                    }
-                };
-                match self.claim(&checked, deadline, position).await {
-                    // The lock has expired while this future was not polled. The caller was admitted, so it is not refused now.
-                    Err(AcquireError::TooLate(_)) if self.now() < deadline.ends_at() => {
-                        max_waiters = usize::MAX;
-                    }
-                    result => return result,
+        self.call(&checked.key, self.take(&checked, deadline)).await
+    }
+
+    /// The part of [`acquire`](Self::acquire) inside of its [`call`](Self::call).
+    pub(super) async fn take(
+        &self,
+        checked: &CheckedLock,
+        deadline: AcquireDeadline,
+    ) -> Result<Hold, AcquireError> {
+        let (key, mut max_waiters) = (&checked.key, self.max_waiters);
+        loop {
+            let position = tokio::select! {
+                biased;
+                position = self.wait_for_turn(key, max_waiters) => position?,
+                () = sleep_until(&*self.client.context.clock, deadline.ends_at()) => {
+                    let cause = self.client.queue.cause(key);
+                    let cause = cause.unwrap_or_else(|| Cause::no_answer(&checked.config, self.now()));
+                    return Err(cause.into_error(key, self.now()));
                 }
+            };
+            match self.claim(checked, deadline, position).await {
+                // The lock has expired while this future was not polled. The caller was admitted, so it is not refused now.
+                Err(AcquireError::TooLate(_)) if self.now() < deadline.ends_at() => {
+                    max_waiters = usize::MAX;
+                }
+                result => return result,
             }
-        })
-        .await
+        }
     }
 
     /// Acquires the lock if it is free. If another local caller is asking the nodes, its result is the answer.
     pub(crate) async fn try_acquire(&self) -> Result<Option<Hold>, AcquireError> {
         let checked = self.check()?;
-        let acquired = self.call(&checked.key, async {
-            loop {
-                if let Some(position) = self.client.queue.try_enter(&checked.key) {
-                    return self.claim(&checked, AcquireDeadline::Once, position).await;
-                }
-                if let Some(cause) = self.wait_for_cause(&checked, Instant::NEVER).await {
-                    return Err(cause.into_error(&checked.key, self.now()));
-                }
+        unless_held(self.call(&checked.key, self.try_take(&checked)).await)
+    }
+
+    /// The part of [`try_acquire`](Self::try_acquire) inside of its [`call`](Self::call).
+    pub(super) async fn try_take(&self, checked: &CheckedLock) -> Result<Hold, AcquireError> {
+        loop {
+            if let Some(position) = self.client.queue.try_enter(&checked.key) {
+                return self.claim(checked, AcquireDeadline::Once, position).await;
             }
-        });
-        unless_held(acquired.await)
+            if let Some(cause) = self.wait_for_cause(checked, Instant::NEVER).await {
+                return Err(cause.into_error(&checked.key, self.now()));
+            }
+        }
     }
 
     /// Acquires the lock if it is free and, as far as this client knows, no other client waits for it.
@@ -173,7 +181,7 @@ impl LockRequest {
     ) -> Result<Hold, AcquireError> {
         let LockRequest { client, namespace, group, .. } = self;
         let CheckedLock { key, signature, config, purpose } = checked;
-        let is_fenced = *purpose != Purpose::Plain;
+        let is_fenced = matches!(purpose, Purpose::Fenced | Purpose::Leadership);
         client.context.wait_for_reconnects(deadline.ends_at()).await;
         // `shutdown` does not wait for a caller that has entered the queue too late, so this caller must not set keys.
         if client.is_closed() {

@@ -18,6 +18,7 @@
 //! | `mod.rs` | the client, and its shutdown |
 //! | `request.rs` | which lock a caller wants, and its settings |
 //! | `acquire.rs` | acquires one lock. All kinds of locks, jobs and elections use it |
+//! | `rwlock.rs` | the order of readers and writers |
 //!
 //! Each file uses only files above it.
 
@@ -48,6 +49,7 @@ pub(crate) mod recovery;
 pub(crate) mod registry;
 pub(crate) mod renewals;
 pub(crate) mod request;
+pub(crate) mod rwlock;
 pub(crate) mod script_check;
 pub(crate) mod shutdown;
 pub(crate) mod thread;
@@ -151,7 +153,7 @@ impl Client {
         let left = self.claims.held.all();
         left.iter().for_each(ActiveClaim::revoke);
         self.earlier_commands_are_answered(namespace).await;
-        left.iter().map(|active| active.key().clone()).collect()
+        left.iter().filter(|active| !active.is_gate()).map(|active| active.key().clone()).collect()
     }
 
     /// Waits until the nodes have answered all earlier commands, also the roll-backs of refused calls.

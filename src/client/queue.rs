@@ -60,6 +60,23 @@ struct CallerQueue {
     state: Mutex<QueueState>,
 }
 
+impl CallerQueue {
+    fn new(others_wait: bool, yielding: Yielding) -> Arc<Self> {
+        let state = QueueState {
+            positions: 0,
+            present: 0,
+            others_wait,
+            hand_offs: 0,
+            series_began: None,
+            yielding,
+            cause: None,
+            cause_requests: Vec::new(),
+            left_for_next: None,
+        };
+        Arc::new(CallerQueue { turn: Semaphore::new(1), state: Mutex::new(state) })
+    }
+}
+
 struct QueueState {
     /// The number of positions. The last one removes the queue.
     positions: usize,
@@ -161,6 +178,8 @@ impl LocalQueue {
     fn join(self: &Arc<Self>, key: &Key, most: usize) -> Result<QueuePosition, Full> {
         let mut queues = lock(&self.queues);
         let queue = match queues.by_key.get(key) {
+            // Readers do not wait for each other, but `shutdown` waits for their releases.
+            _ if key.is_shared() => CallerQueue::new(false, Yielding::new(Instant::now())),
             Some(queue) => queue.clone(),
             None => queues.add(key),
         };
@@ -220,18 +239,7 @@ impl Queues {
             }
             None => (false, Yielding::new(now)),
         };
-        let state = Mutex::new(QueueState {
-            positions: 0,
-            present: 0,
-            others_wait,
-            hand_offs: 0,
-            series_began: None,
-            yielding,
-            cause: None,
-            cause_requests: Vec::new(),
-            left_for_next: None,
-        });
-        let queue = Arc::new(CallerQueue { turn: Semaphore::new(1), state });
+        let queue = CallerQueue::new(others_wait, yielding);
         self.by_key.insert(key.clone(), queue.clone());
         queue
     }
@@ -363,7 +371,7 @@ impl Drop for QueuePosition {
         let mut queues = lock(&self.queues.queues);
         let mut state = lock(&self.queue.state);
         state.positions -= 1;
-        let is_last = state.positions == 0;
+        let is_last = state.positions == 0 && !self.key.is_shared();
         if is_last {
             queues.remove(&self.key, &state);
         }

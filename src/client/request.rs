@@ -13,6 +13,14 @@ use crate::protocol::settings::{
 };
 use crate::protocol::wire::{Key, Signature};
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Mutex,
+    /// The sides of a reader-writer lock.
+    Read,
+    Write,
+}
+
 /// Always in an `Arc`: each call owns a clone, so that its future borrows nothing.
 #[derive(Clone)]
 pub(crate) struct LockRequest {
@@ -20,6 +28,7 @@ pub(crate) struct LockRequest {
     pub(crate) namespace: Arc<str>,
     pub(crate) resource: Vec<u8>,
     pub(crate) purpose: Purpose,
+    pub(crate) access: Access,
     /// Settings that differ from those of the client.
     options: Option<Box<LockOptions>>,
     pub(crate) acquire_timeout: Option<Duration>,
@@ -39,6 +48,7 @@ impl LockRequest {
             namespace: namespace.clone(),
             resource: resource.to_vec(),
             purpose: Purpose::Plain,
+            access: Access::Mutex,
             options: None,
             acquire_timeout: client.settings.acquire_timeout,
             max_waiters: client.settings.max_waiters,
@@ -62,7 +72,8 @@ impl LockRequest {
     }
 
     pub(crate) fn key(&self) -> Key {
-        Key::of_lock(&self.namespace, &self.resource)
+        let key = Key::of_lock(&self.namespace, &self.resource);
+        if self.access == Access::Read { key.shared() } else { key }
     }
 
     /// Checks the settings. Nothing is sent before this has succeeded.
@@ -82,6 +93,13 @@ impl LockRequest {
             }
             None => client.config().clone(),
         };
+        if self.access == Access::Read && !config.hold_at_least.is_zero() {
+            return Err(SettingsError::new(
+                "hold_at_least",
+                config.hold_at_least,
+                format_args!("zero for a reader"),
+            ));
+        }
         let signature = match (holder, metadata) {
             (None, None) => client.signature.clone(),
             (holder, metadata) => {

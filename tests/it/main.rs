@@ -52,6 +52,7 @@ mod redis_rs;
 mod renewal;
 mod restart;
 mod run_blocking;
+mod rwlock;
 mod scenarios;
 mod scripts;
 mod semaphore;

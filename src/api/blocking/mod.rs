@@ -33,6 +33,7 @@ mod election;
 pub(crate) mod guard;
 pub(crate) mod locks;
 mod once;
+mod rwlock;
 
 use std::fmt;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ pub use self::election::{Election, Leadership, Observer};
 pub use self::guard::{FencedGuard, Guard};
 pub use self::locks::{AnyLock, FencedMutex, Mutex, MutexAll, Semaphore};
 pub use self::once::OnceJob;
+pub use self::rwlock::RwLock;
 use crate::api::builder::RedlockBuilder;
 use crate::api::diagnose::Diagnosis;
 use crate::api::lock::list::LockList;
@@ -83,6 +85,11 @@ impl Redlock {
     /// [`Redlock::mutex_all`](crate::Redlock::mutex_all).
     pub fn mutex_all(&self, resources: impl IntoIterator<Item: AsRef<[u8]>>) -> MutexAll {
         MutexAll { lock: self.client.mutex_all(resources), thread: self.thread.clone() }
+    }
+
+    /// Creates a reader-writer lock. See [`Redlock::rwlock`](crate::Redlock::rwlock).
+    pub fn rwlock(&self, resource: impl AsRef<[u8]>) -> RwLock {
+        RwLock { lock: self.client.rwlock(resource), thread: self.thread.clone() }
     }
 
     /// Creates a semaphore, which at most `permits` clients hold at the same time. See [`Redlock::semaphore`](crate::Redlock::semaphore).

@@ -8,6 +8,7 @@
 //! | `list.rs` | finds the locks of a namespace |
 //! | `kind.rs` | what each kind must supply |
 //! | `mutex.rs`, `fenced.rs`, `set.rs`, `semaphore.rs` | the kinds |
+//! | `rwlock.rs` | creates a mutex for the readers or the writers of a lock |
 //! | `any.rs` | one type for all kinds |
 
 pub(crate) mod any;
@@ -19,5 +20,6 @@ pub(crate) mod kind;
 pub(crate) mod list;
 pub(crate) mod mutex;
 pub(crate) mod run;
+pub(crate) mod rwlock;
 pub(crate) mod semaphore;
 pub(crate) mod set;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
-use crate::client::active_claim::Purpose;
-use crate::client::request::LockRequest;
+use crate::client::active_claim::{CheckedLock, Purpose};
+use crate::client::request::{Access, LockRequest};
 use crate::error::{AcquireError, InspectError};
 
 /// A lock on one resource. Creating it does no I/O. Await [`acquire`](Mutex::acquire), [`try_acquire`](Mutex::try_acquire) or
@@ -41,21 +41,44 @@ impl Kind for Mutex {
     }
 
     async fn wait(&self) -> Result<Guard, AcquireError> {
-        self.request.acquire(self.request.deadline()?).await.map(Guard::new)
+        let (request, deadline) = (&self.request, self.request.deadline()?);
+        match request.access {
+            Access::Mutex => request.acquire(deadline).await.map(Guard::new),
+            // Boxed, so that the future of a mutex does not grow.
+            Access::Read | Access::Write => {
+                Box::pin(request.acquire_in_order(deadline)).await.map(Guard::new)
+            }
+        }
     }
 
     async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
-        Ok(self.request.try_acquire().await?.map(Guard::new))
+        let hold = match self.request.access {
+            Access::Mutex => self.request.try_acquire().await?,
+            Access::Read | Access::Write => Box::pin(self.request.try_acquire_in_order()).await?,
+        };
+        Ok(hold.map(Guard::new))
     }
 
     async fn ask(&self, question: Question) -> Result<Inspection, InspectError> {
-        question.ask(&self.request.client, &self.request.check()?).await
+        let (client, lock) = (&self.request.client, self.request.check()?);
+        if self.request.access == Access::Mutex || matches!(question, Question::Inspect) {
+            return question.ask(client, &lock).await;
+        }
+        // A dead writer also has the gate.
+        let gate = CheckedLock { key: lock.key.gate(), ..lock.clone() };
+        futures::future::join(question.ask(client, &lock), question.ask(client, &gate)).await.0
     }
 }
 
 impl fmt::Debug for Mutex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = if self.request.purpose == Purpose::Plain { "Mutex" } else { "FencedMutex" };
+        let name = match (self.request.access, self.request.purpose) {
+            (Access::Mutex, Purpose::Plain) => "Mutex",
+            (Access::Mutex, _) => "FencedMutex",
+            (Access::Read, _) => "Reader",
+            (Access::Write, Purpose::Plain) => "Writer",
+            (Access::Write, _) => "FencedWriter",
+        };
         write!(f, "{name}({:?})", self.request.key())
     }
 }

@@ -89,7 +89,11 @@ impl ActiveClaim {
     /// Releases the lock and waits for the result, for at most the node timeout.
     pub(crate) async fn release(self: &Arc<Self>) -> (ReleaseOutcome, Report) {
         self.request_release();
-        self.wait_for(|results| results.released.clone()).await
+        let released = self.wait_for(|results| results.released.clone()).await;
+        if let Some(gate) = self.gate.get() {
+            gate.wait_for(|results| results.released.is_some().then_some(())).await;
+        }
+        released
     }
 
     /// Releases the lock, and does not wait for the result.
@@ -107,6 +111,7 @@ impl ActiveClaim {
     /// The own thread of a client sends a release only after the drop that requested it. The process must not end in between.
     fn release_before_exit(self: &Arc<Self>) {
         let Some(thread) = &self.context.own_thread else { return };
+        self.gate.get().into_iter().for_each(Self::release_before_exit);
         if self.is_released(&lock(&self.results)) {
             return;
         }
@@ -128,7 +133,7 @@ impl ActiveClaim {
     /// Releases the lock, or rolls back the attempt. If another local caller waits for the lock, it goes next, and
     /// usually no other client is notified. A second call does nothing, for example when a guard is dropped during
     /// its release.
-    fn request_release(self: &Arc<Self>) {
+    pub(super) fn request_release(self: &Arc<Self>) {
         let hands_off = self.with_state(|state| {
             let is_first = !std::mem::replace(&mut state.release_requested, true);
             is_first.then(|| state.position.as_ref().is_some_and(QueuePosition::decide_hand_off))

@@ -32,6 +32,7 @@ impl ActiveClaim {
     fn log(&self, message: LogMessage) {
         let key = &self.key;
         match message {
+            _ if self.is_gate() => {}
             LogMessage::Acquired => debug!(?key, "lock acquired"),
             LogMessage::Lost(loss) => {
                 self.end_hold(Some(loss));

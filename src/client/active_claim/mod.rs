@@ -58,6 +58,8 @@ pub(crate) enum Purpose {
     Fenced,
     /// A fenced lock that is meant to be held for a long time.
     Leadership,
+    /// Only orders the readers and writers of another lock, so it has no metrics and no log messages.
+    Gate,
 }
 
 /// One claim, and the callers that wait for its results.
@@ -84,6 +86,8 @@ pub(crate) struct ActiveClaim {
     revoked: AtomicBool,
     /// Set when the caller gets the lock.
     held: OnceLock<HoldTimer>,
+    /// The gate of a writer. It is released when the hold ends, even if the holder hangs.
+    gate: OnceLock<Arc<ActiveClaim>>,
     results: Mutex<Results>,
     results_changed: Notify,
 }
@@ -146,6 +150,7 @@ impl ActiveClaim {
                 to_log: Vec::new(),
             }),
             held: OnceLock::new(),
+            gate: OnceLock::new(),
             results: Mutex::default(),
             results_changed: Notify::new(),
         })
@@ -309,19 +314,34 @@ impl ActiveClaim {
 
     /// Measures from now on how long the caller holds the lock.
     pub(crate) fn begin_hold(self: &Arc<Self>, group: &Arc<str>) {
-        let _ = self.held.set(HoldTimer::begin(&self.key, group));
+        if !self.is_gate() {
+            let _ = self.held.set(HoldTimer::begin(&self.key, group));
+        }
         if let Some(host) = &self.context.host {
             let token = self.fencing_token();
             host.hold_begins(self.address(), &self.key, &self.config, token);
         }
     }
 
-    /// Ends the measurement. Returns `true` if this is the first loss of a held lock.
+    /// Ends the measurement, and releases the gate. Returns `true` if this is the first loss of a held lock.
     fn end_hold(&self, loss: Option<Loss>) -> bool {
+        self.gate.get().into_iter().for_each(Self::request_release);
         if let Some(host) = &self.context.host {
             host.hold_ends(self.address(), loss.is_some() || self.is_revoked());
         }
         self.held.get().is_some_and(|held| held.end(loss))
+    }
+
+    pub(crate) fn keep_gate(self: &Arc<Self>, gate: Arc<ActiveClaim>) {
+        // With the state locked, a loss on another thread either finds the gate, or has already happened.
+        let (gate, has_ended) = self.with_state(|_| (self.gate.get_or_init(|| gate), self.has_ended()));
+        if has_ended {
+            gate.request_release();
+        }
+    }
+
+    pub(crate) fn is_gate(&self) -> bool {
+        self.purpose == Purpose::Gate
     }
 
     /// Identifies the claim among those of all clients, while it exists.

@@ -43,6 +43,8 @@ impl Watching {
         nodes: &[Arc<dyn Node>],
         watcher: impl Fn() -> Weak<dyn Watcher>,
     ) -> bool {
+        // Each reader changes the key, and a node has only one watcher for it.
+        let nodes = if key.is_shared() { &[] } else { nodes };
         match (claim.phase(), *self) {
             (Phase::Held, Watching::At(due)) if now >= due => {
                 *self = Watching::Yes;

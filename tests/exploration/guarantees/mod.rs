@@ -10,6 +10,7 @@ mod causes;
 mod faults;
 mod kinds;
 mod ledger;
+mod rwlock;
 mod waiting;
 
 const NODES: [usize; 4] = [1, 2, 3, 5];

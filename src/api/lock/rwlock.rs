@@ -1,0 +1,75 @@
+//! A lock for many readers or one writer.
+
+use std::fmt;
+
+use crate::api::lock::fenced::FencedMutex;
+use crate::api::lock::kind::Kind;
+use crate::api::lock::mutex::Mutex;
+use crate::client::request::Access;
+
+/// A reader-writer lock: any number of readers, or one writer. Created by [`Redlock::rwlock`](crate::Redlock::rwlock).
+///
+/// [`read`](RwLock::read) and [`write`](RwLock::write) do not acquire it. They return a [`Mutex`] for one side, with all its settings and
+/// calls: await it, or call `run` or `try_acquire`.
+///
+/// * Readers and writers wait in one queue, so neither side starves: a waiting writer keeps out new readers.
+/// * **Do not nest reads.** The second one waits behind a writer, which waits for the first. There is no upgrade or downgrade, either.
+/// * A [mutex](crate::Redlock::mutex) with the same name is a writer, also in older versions of this library. But it does not wait in that
+///   queue: a busy mutex can starve readers, and the other way round.
+/// * `inspect` shows all readers as one holder, `readers`. `force_release` of either side deletes the lock of all holders. A reader notices
+///   this only at its next renewal.
+/// * Readers need ACL permissions that are optional for a mutex: `+zadd`, `+zrem` and `+zrange`.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (nodes, import) = (redlock_quorum::testing::MemoryNodes::new(3), async || ());
+/// # let (redlock, other) = (nodes.redlock(), nodes.redlock());
+/// let catalog = redlock.rwlock("catalog");
+/// let readers = (catalog.read().await?, other.rwlock("catalog").read().await?);
+/// assert!(catalog.write().try_acquire().await?.is_none());
+///
+/// drop(readers);
+/// catalog.write().run(async |_lock| import().await).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("ReadWriteLock", "ReaderWriterLock", "shared lock"))]
+#[derive(Clone)]
+pub struct RwLock(Mutex);
+
+impl RwLock {
+    pub(crate) fn new(mutex: Mutex) -> Self {
+        RwLock(mutex)
+    }
+
+    /// The side of the readers. No I/O. Acquiring it takes one round trip if no writer holds the lock or waits for it.
+    ///
+    /// Readers have no fencing token, and [`hold_at_least`](Mutex::hold_at_least) is an error. The default [group](Mutex::group) is `read`.
+    #[must_use = "this does not acquire the lock: await it, or call `run`"]
+    pub fn read(&self) -> Mutex {
+        self.side(Access::Read, "read")
+    }
+
+    /// The side of the writers. No I/O. Acquiring it takes two round trips if the lock is free. The default [group](Mutex::group) is `write`.
+    #[must_use = "this does not acquire the lock: await it, or call `run`"]
+    pub fn write(&self) -> Mutex {
+        self.side(Access::Write, "write")
+    }
+
+    /// Like [`write`](RwLock::write), with a [fencing token](crate::FencingToken) and the rules of a [`FencedMutex`].
+    #[must_use = "this does not acquire the lock: await it, or call `run`"]
+    pub fn fenced_write(&self) -> FencedMutex {
+        FencedMutex::new(self.write())
+    }
+
+    fn side(&self, access: Access, group: &str) -> Mutex {
+        self.0.clone().edit(|request| (request.access, request.group) = (access, group.into()))
+    }
+}
+
+impl fmt::Debug for RwLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RwLock({:?})", self.0.request.key())
+    }
+}

@@ -1,0 +1,322 @@
+//! The reader-writer lock. `tests/exploration/guarantees/rwlock.rs` has the tests with random faults, and those of fairness.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{OptionFuture, join_all, try_join_all};
+use redlock_quorum::testing::MemoryNodes;
+use redlock_quorum::{AcquireError, Guard, Mutex, Redlock, Renewal};
+use tokio::time::{Instant, sleep};
+
+use crate::harness::cluster::RedisCluster;
+use crate::harness::{Cluster, LONG_TTL, SHORT_TTL, over, promptly, renewed, until};
+
+const TTL: Duration = Duration::from_secs(10);
+
+/// Without a poll.
+const AT_ONCE: Duration = Duration::from_millis(10);
+
+async fn is_free(lock: Mutex) -> bool {
+    let guard = lock.try_acquire().await.expect("a quorum");
+    OptionFuture::from(guard.map(Guard::release)).await.map(|release| release.expect("held")).is_some()
+}
+
+/// Uses both sides from two clients.
+async fn exclude_each_other(one: &Redlock, other: &Redlock) {
+    let (ours, theirs) = (one.rwlock("a"), other.rwlock("a"));
+    let mut readers =
+        try_join_all([ours.read(), ours.read(), theirs.read()].map(Mutex::into_future)).await.expect("free");
+    assert_eq!(theirs.write().inspect().await.expect("a quorum").holder(), Some("readers"));
+    while let Some(reader) = readers.pop() {
+        for writer in [ours.write(), theirs.write(), other.mutex("a")] {
+            assert!(!is_free(writer).await, "{} readers", readers.len() + 1);
+        }
+        reader.extend(TTL).await.expect("held");
+        reader.release().await.expect("held");
+    }
+    for writer in [ours.write(), one.mutex("a")] {
+        let guard = writer.await.expect("free");
+        for side in [ours.read(), theirs.read(), ours.write(), theirs.write()] {
+            assert!(!is_free(side).await);
+        }
+        guard.release().await.expect("held");
+    }
+    theirs.read().run(async |lock| assert_eq!(lock.fencing_token(), None)).await.expect("free");
+}
+
+/// Guarantee: Readers or one writer
+#[tokio::test(start_paused = true)]
+async fn readers_in_memory_share_and_exclude_writers() {
+    let nodes = MemoryNodes::new(3);
+    exclude_each_other(&nodes.redlock(), &nodes.redlock()).await;
+    let lock = nodes.redlock().rwlock("a");
+    let token = async || lock.fenced_write().run(async |_, token| token).await.expect("free");
+    assert!(token().await < token().await);
+    nodes.assert_nothing_left();
+}
+
+/// Guarantee: Readers or one writer
+#[tokio::test]
+async fn readers_with_the_documented_permissions_exclude_writers() {
+    for servers in [1, 3] {
+        let cluster = Cluster::start(servers).await;
+        exclude_each_other(&cluster.redlock().await, &cluster.redlock().await).await;
+        for server in &cluster.servers {
+            until("no key is left", async || server.keys().await.iter().all(|key| key.contains("#wait")))
+                .await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn readers_in_a_redis_cluster_exclude_writers() {
+    let cluster = RedisCluster::start(3, Duration::from_secs(600)).await;
+    let address = cluster.address().replace("://", "://locks:secret@") + "?votes=3";
+    let [one, other] = [(); 2].map(|()| over([&*address]).connect_lazy().expect("valid settings"));
+    for redlock in [&one, &other] {
+        until("all masters are connected", async || redlock.diagnose().await.voting() == 3).await;
+    }
+    exclude_each_other(&one, &other).await;
+}
+
+/// Guarantee: No starvation of either side
+#[tokio::test(start_paused = true)]
+async fn waiting_writer_keeps_out_new_readers_and_all_are_notified() {
+    for is_local in [true, false] {
+        let nodes = MemoryNodes::new(3);
+        let lock = nodes.redlock().rwlock("a");
+        let other = if is_local { lock.clone() } else { nodes.redlock().rwlock("a") };
+        let first = lock.read().await.expect("free");
+        let writer = tokio::spawn(other.write().wait_forever().acquire());
+        sleep(AT_ONCE).await;
+        let readers = tokio::spawn(try_join_all([(); 3].map(|()| lock.read().wait_forever().acquire())));
+        sleep(TTL * 3).await;
+        assert!(first.is_valid() && !writer.is_finished() && !readers.is_finished());
+
+        let start = Instant::now();
+        drop(first);
+        let writer = writer.await.expect("no panic").expect("its turn");
+        assert!(start.elapsed() < AT_ONCE && !readers.is_finished());
+        drop(writer);
+        drop(readers.await.expect("no panic").expect("their turn"));
+        assert!(start.elapsed() < AT_ONCE * 2, "{:?}", start.elapsed());
+        nodes.assert_nothing_left();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_mutex_keeps_out_new_readers() {
+    let nodes = MemoryNodes::new(3);
+    let lock = nodes.redlock().rwlock("a");
+    let first = lock.read().await.expect("free");
+    let mutex = tokio::spawn(nodes.redlock().mutex("a").acquire());
+    sleep(AT_ONCE).await;
+    assert!(!is_free(lock.read()).await);
+    let second = tokio::spawn(lock.read().acquire());
+    sleep(AT_ONCE).await;
+    drop(first);
+    drop(mutex.await.expect("no panic").expect("its turn"));
+    drop(second.await.expect("no panic").expect("its turn"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn writer_that_gives_up_lets_readers_in() {
+    let nodes = MemoryNodes::new(3);
+    let lock = nodes.redlock().rwlock("a");
+    let _first = lock.read().await.expect("free");
+    let writer = nodes.redlock().rwlock("a").write();
+    let error = writer.clone().acquire_timeout(TTL).await.expect_err("held");
+    assert!(matches!(&error, AcquireError::Held(held) if held.holder() == Some("readers")), "{error}");
+    assert!(is_free(lock.read()).await);
+    assert!(writer.acquire().now_or_never().is_none());
+    assert!(is_free(lock.read()).await);
+}
+
+/// The guard stays alive, like that of a holder that hangs.
+#[tokio::test(start_paused = true)]
+async fn writer_that_has_lost_its_lock_blocks_nobody() {
+    for ending in ["hold_at_most", "no renewal", "deleted"] {
+        let nodes = MemoryNodes::new(3);
+        let writer = nodes.redlock().rwlock("a").write();
+        let guard = match ending {
+            "hold_at_most" => writer.hold_at_most(TTL).await,
+            "no renewal" => writer.renewal(Renewal::Never).await,
+            _ => writer.await.inspect(|_| nodes.lose("a")),
+        };
+        let _reader = nodes.redlock().rwlock("a").read().acquire_timeout(TTL * 2).await.expect(ending);
+        assert!(!guard.expect("free").is_valid(), "{ending}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_gate_ends_no_hold() {
+    let nodes = MemoryNodes::like_production(3, 0);
+    let (lock, other) = (nodes.redlock().rwlock("a"), nodes.redlock().rwlock("a"));
+    let writer = lock.write().await.expect("free");
+    nodes.lose("rwlock:a");
+    assert!(matches!(other.read().await, Err(AcquireError::Held(_))));
+    writer.release().await.expect("held");
+    nodes.assert_nothing_left();
+}
+
+#[tokio::test(start_paused = true)]
+async fn force_release_ends_all_readers_and_frees_the_gate() {
+    let nodes = MemoryNodes::new(3);
+    let lock = nodes.redlock().rwlock("a");
+    let former = lock.read().await.expect("free");
+    lock.read().force_release().await.expect("a quorum");
+    let next = lock.read().await.expect("free");
+    sleep(TTL / 2).await;
+    assert!(!former.is_valid() && next.is_valid());
+    drop(next);
+    let _writer = lock.write().await.expect("free");
+    lock.write().force_release().await.expect("a quorum");
+    nodes.assert_nothing_left();
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_reports_each_side_without_its_gate() {
+    let redlock = MemoryNodes::new(3).redlock();
+    let guards =
+        [redlock.rwlock("a").read().await.expect("free"), redlock.rwlock("b").write().await.expect("free")];
+    let mut left = redlock.shutdown(Duration::ZERO).await;
+    left.sort();
+    assert_eq!(left, ["redlock:a", "redlock:b"]);
+    assert!(!guards.iter().any(Guard::is_valid));
+}
+
+#[tokio::test(start_paused = true)]
+async fn settings_of_a_reader_apply_or_are_refused() {
+    let lock = MemoryNodes::new(3).redlock().rwlock("a");
+    let error = lock.read().hold_at_least(TTL / 2).await.expect_err("invalid");
+    assert_eq!(error.to_string(), "hold_at_least is 5s, but must be zero for a reader");
+    let _writer = lock.write().await.expect("free");
+    assert!(matches!(lock.read().max_waiters(0).await, Err(AcquireError::Full { max_waiters: 0 })));
+    let start = Instant::now();
+    assert!(matches!(lock.read().acquire_timeout(TTL).await, Err(AcquireError::Held(_))));
+    assert_eq!(start.elapsed(), TTL);
+}
+
+#[tokio::test(start_paused = true)]
+async fn free_lock_takes_one_round_trip_to_read_and_two_to_write() {
+    const ROUND_TRIP: Duration = Duration::from_millis(20);
+    let nodes = MemoryNodes::new(3);
+    (0..3).for_each(|node| nodes.delay(node, ROUND_TRIP));
+    let lock = nodes.redlock().rwlock("a");
+    for (side, round_trips) in [(lock.read(), 1), (lock.write(), 2)] {
+        let start = Instant::now();
+        let guard = side.await.expect("free");
+        guard.release().await.expect("held");
+        assert_eq!(start.elapsed(), ROUND_TRIP * (round_trips + 1));
+    }
+}
+
+#[tokio::test]
+async fn thousand_readers_hold_one_lock() {
+    let cluster = Cluster::start(1).await;
+    let builder = cluster.builder().node_timeout(LONG_TTL / 10);
+    let lock = builder.connect().await.expect("reachable").rwlock("a");
+    let readers = try_join_all((0..1_000).map(|_| lock.read().acquire())).await.expect("free");
+    assert_eq!(cluster.servers[0].type_in::<usize>("ZCARD redlock#readers:a").await, 1_000);
+    try_join_all(readers.iter().map(|reader| reader.extend(LONG_TTL))).await.expect("held");
+    let writer = tokio::spawn(lock.write().acquire());
+    try_join_all(readers.into_iter().map(Guard::release)).await.expect("held");
+    drop(promptly(writer).await.expect("no panic").expect("its turn"));
+}
+
+#[tokio::test]
+async fn missing_permission_of_a_reader_is_named_and_leaves_no_key() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    for command in ["zrange", "zadd", "zrem", "time"] {
+        server.type_in::<()>(&format!("ACL SETUSER locks -{command}")).await;
+        let error = cluster.redlock().await.rwlock("a").read().await.expect_err(command);
+        let text = error.to_string();
+        let is_named = text.contains(&format!("+{command}:")) || text.contains(&format!("'{command}'"));
+        assert!(matches!(error, AcquireError::Refused(_)) && is_named, "{error}");
+        assert_eq!(server.keys().await, [""; 0]);
+        server.type_in::<()>(&format!("ACL SETUSER locks +{command}")).await;
+    }
+}
+
+#[tokio::test]
+async fn full_server_renews_and_releases_readers_but_adds_none() {
+    let cluster = Cluster::start(1).await;
+    let lock = cluster.redlock().await.rwlock("a");
+    let readers = [lock.read().ttl(SHORT_TTL).await.expect("free"), lock.read().await.expect("free")];
+    cluster.servers[0].type_in::<()>("CONFIG SET maxmemory 1").await;
+    let error = lock.read().try_acquire().await.expect_err("full");
+    assert!(error.to_string().contains("OOM"), "{error}");
+    renewed(&readers[0]).await;
+    try_join_all(readers.map(Guard::release)).await.expect("held");
+    assert_eq!(cluster.servers[0].keys().await, [""; 0]);
+}
+
+/// No renewal is due during this test.
+#[tokio::test]
+async fn each_reader_checks_its_key_after_a_restart() {
+    for servers in [1, 3] {
+        let mut cluster = Cluster::start(servers).await;
+        let lock = cluster.redlock().await.rwlock("a");
+        let readers =
+            try_join_all((0..3).map(|_| lock.read().renewal(Renewal::Never).acquire())).await.expect("free");
+        let count = async |cluster: &Cluster| {
+            let counts =
+                cluster.servers.iter().map(|server| server.type_in::<usize>("ZCARD redlock#readers:a"));
+            join_all(counts).await.into_iter().sum::<usize>()
+        };
+        cluster.servers[0].restart_empty().await;
+        if servers == 1 {
+            promptly(join_all(readers.iter().map(Guard::lost))).await;
+            assert_eq!(count(&cluster).await, 0);
+        } else {
+            until("all readers are restored", async || count(&cluster).await == 9).await;
+            assert!(readers.iter().all(Guard::is_valid));
+        }
+    }
+}
+
+#[cfg(feature = "blocking")]
+#[tokio::test]
+async fn blocking_readers_exclude_writers() {
+    let cluster = Cluster::start(1).await;
+    let builder = cluster.builder();
+    let test = tokio::task::spawn_blocking(|| {
+        let lock = builder.connect_blocking().expect("reachable").rwlock("a");
+        let readers = [(); 2].map(|()| lock.read().acquire().expect("free"));
+        assert!(lock.write().try_acquire().expect("a quorum").is_none());
+        drop(readers);
+        let _writer = lock.fenced_write().acquire().expect("free");
+        assert!(lock.read().try_acquire().expect("a quorum").is_none());
+    });
+    promptly(test).await.expect("no panic");
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn command_reads_with_readers_and_writes_alone() {
+    let cluster = Cluster::start(1).await;
+    let run = async |options: &str| {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+        command.args(["run", "a"]).args(options.split(' ')).args(["--", "printenv", "REDLOCK_NAME"]);
+        command.env("REDLOCK_NODES", cluster.servers[0].address()).env("REDLOCK_NODE_TIMEOUT", "2s");
+        let output = promptly(command.output()).await.expect("started");
+        (output.status.code().expect("an exit code"), String::from_utf8(output.stderr).expect("UTF-8"))
+    };
+    for options in ["--write", "--write --fenced", "--read"] {
+        let (code, error) = run(options).await;
+        assert_eq!(code, 0, "{options}: {error}");
+        let keys = cluster.servers[0].keys().await;
+        assert!(keys.iter().all(|key| key.contains("#node") || key.contains("#fence")), "{keys:?}");
+    }
+    let lock = cluster.redlock().await.rwlock("a");
+    let reader = lock.read().await.expect("free");
+    assert_eq!((run("--read").await.0, run("--write -n").await.0), (0, 75));
+    drop(reader);
+    let _writer = lock.write().await.expect("free");
+    assert_eq!(run("--read -n").await.0, 75);
+    for options in ["--read --at-most 2", "--write --at-most 2", "--read --fenced", "--read --write"] {
+        let (code, error) = run(options).await;
+        assert!(code == 125 && error.contains("cannot be used with"), "{options}: {error}");
+    }
+}
