@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use redlock_quorum::{
-    AcquireError, ConnectError, Diagnosis, FencingToken, Inspection, JobStatus, LockHandle, Once, Redlock,
+    AcquireError, AnyLock, ConnectError, Diagnosis, Inspection, JobStatus, LockHandle, Once, Redlock,
     RunError,
 };
 use serde_json::{Value, json};
@@ -63,6 +63,10 @@ Examples:
   # three exports run at the same time, on all machines together
   redlock run exports --at-most 3 -- ./export
 
+  # reports run at the same time, but never during an import
+  redlock run catalog --read -- ./report
+  redlock run catalog --write -- ./import
+
   # find a stuck lock, and delete it
   redlock list
   redlock release invoices/42
@@ -95,12 +99,8 @@ enum Verb {
         /// The exit code if another client holds the lock
         #[arg(short = 'E', long, value_name = "CODE", default_value_t = EXIT_HELD)]
         conflict_exit_code: u8,
-        /// Pass a fencing token to the program, in REDLOCK_TOKEN
-        #[arg(long, conflicts_with = "if_unreachable")]
-        fenced: bool,
-        /// Allow N programs at the same time, on all machines together. Use the same N everywhere: the largest one is the limit
-        #[arg(long, value_name = "N", conflicts_with = "fenced")]
-        at_most: Option<usize>,
+        #[command(flatten)]
+        kind: KindOptions,
         #[command(flatten)]
         program: ProgramOptions,
     },
@@ -159,6 +159,35 @@ enum Verb {
         #[arg(short, long)]
         yes: bool,
     },
+}
+
+#[derive(Args)]
+struct KindOptions {
+    /// Pass a fencing token to the program, in REDLOCK_TOKEN
+    #[arg(long, conflicts_with = "if_unreachable")]
+    fenced: bool,
+    /// Allow N programs at the same time, on all machines together. Use the same N everywhere: the largest one is the limit
+    #[arg(long, value_name = "N", conflicts_with = "fenced")]
+    at_most: Option<usize>,
+    /// Share the lock with other programs that use --read
+    #[arg(long, conflicts_with_all = ["write", "fenced", "at_most"])]
+    read: bool,
+    /// Run alone, and take turns with the programs that use --read
+    #[arg(long, conflicts_with = "at_most")]
+    write: bool,
+}
+
+impl KindOptions {
+    fn lock(&self, redlock: &Redlock, name: &str) -> AnyLock {
+        match *self {
+            KindOptions { at_most: Some(permits), .. } => redlock.semaphore(name, permits).into(),
+            KindOptions { read: true, .. } => redlock.rwlock(name).read().into(),
+            KindOptions { write: true, fenced: true, .. } => redlock.rwlock(name).fenced_write().into(),
+            KindOptions { write: true, .. } => redlock.rwlock(name).write().into(),
+            KindOptions { fenced: true, .. } => redlock.fenced_mutex(name).into(),
+            KindOptions { .. } => redlock.mutex(name).into(),
+        }
+    }
 }
 
 #[derive(Args)]
@@ -285,20 +314,20 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
         connected => connected?,
     };
     match &options.verb {
-        Verb::Run { name, conflict_exit_code, fenced, at_most, program, .. } => {
+        Verb::Run { name, conflict_exit_code, kind, program, .. } => {
             if program.verbose {
-                permits::explain(&redlock, name, *at_most).await;
+                permits::explain(&redlock, name, kind.at_most).await;
             }
-            let work = |lock, token: Option<FencingToken>| {
-                let token = token.map(|token| token.as_u64().to_string());
+            let work = |lock: LockHandle| {
+                let token = lock.fencing_token().map(|token| token.as_u64().to_string());
                 program.run_locked(&redlock, lock, Variables { name: name.clone(), slot: None, token })
             };
-            let run = run_with_lock(&redlock, name, limit.left(), *fenced, *at_most, work);
+            let run = run_with_lock(kind.lock(&redlock, name), limit.left(), work);
             match explain(&redlock, program, run).await {
                 Ok(Some(ended)) => Ok(ended.exit_code()),
                 Ok(None) | Err(RunError::Acquire(AcquireError::Held(_))) => {
                     let name = printable(name);
-                    match at_most {
+                    match kind.at_most {
                         None => warn(format_args!("not run, because another client holds the lock {name}")),
                         Some(_) => warn(format_args!("not run, because all permits of {name} are held")),
                     }
@@ -414,28 +443,12 @@ fn millis(duration: Duration) -> u64 {
 
 /// Returns `None` if another client holds the lock, and `wait` is zero.
 async fn run_with_lock<F: Future<Output = Ended>>(
-    redlock: &Redlock,
-    name: &str,
+    lock: AnyLock,
     wait: Duration,
-    fenced: bool,
-    at_most: Option<usize>,
-    work: impl FnOnce(LockHandle, Option<FencingToken>) -> F,
+    work: impl FnOnce(LockHandle) -> F,
 ) -> Result<Option<Ended>, RunError> {
-    if let Some(permits) = at_most {
-        let semaphore = redlock.semaphore(name, permits).acquire_timeout(wait);
-        return match wait.is_zero() {
-            false => semaphore.run(|lock| work(lock, None)).await.map(Some),
-            true => semaphore.try_run(|lock| work(lock, None)).await,
-        };
-    }
-    let plain_mutex = redlock.mutex(name).acquire_timeout(wait);
-    let fenced_mutex = redlock.fenced_mutex(name).acquire_timeout(wait);
-    match (fenced, wait.is_zero()) {
-        (false, false) => plain_mutex.run(|lock| work(lock, None)).await.map(Some),
-        (false, true) => plain_mutex.try_run(|lock| work(lock, None)).await,
-        (true, false) => fenced_mutex.run(|lock, token| work(lock, Some(token))).await.map(Some),
-        (true, true) => fenced_mutex.try_run(|lock, token| work(lock, Some(token))).await,
-    }
+    let lock = lock.acquire_timeout(wait);
+    if wait.is_zero() { lock.try_run(work).await } else { lock.run(work).await.map(Some) }
 }
 
 impl Verb {
