@@ -394,3 +394,33 @@ async fn run_commands(folder: &Path, version: &str) {
         }
     }
 }
+
+/// The waiting writer has the only server to itself after the restart. Each reader must have noticed its loss by then.
+/// Guarantee: Readers or one writer
+#[tokio::test]
+async fn released_mutex_waits_for_readers_also_through_a_restart() {
+    let folder = build();
+    for version in released_versions() {
+        let mut cluster = Cluster::start(1).await;
+        let mut writer = Client::connect(&cluster, Some((&folder, version))).await;
+        let lock = cluster.redlock().await.rwlock("job");
+        for restarts in [false, true] {
+            let readers = join_all((0..3).map(|_| lock.read().acquire())).await;
+            let mut readers: Vec<_> = readers.into_iter().map(|reader| reader.expect("free")).collect();
+            assert_eq!(writer.ask("holder job").await, "true readers");
+            assert_eq!(writer.ask("try job").await, "held");
+            writer.begin("lock job").await;
+            until("the writer waits", async || cluster.servers[0].type_in("EXISTS redlock#wait:job").await)
+                .await;
+            if restarts {
+                cluster.servers[0].restart_empty().await;
+            } else {
+                readers.clear();
+            }
+            assert_eq!(writer.answer().await, "locked", "{version}");
+            assert!(readers.iter().all(|reader| !reader.is_valid()), "{version}");
+            assert!(lock.read().try_acquire().await.expect("a quorum").is_none(), "{version}");
+            assert_eq!(writer.ask("unlock job").await, "unlocked");
+        }
+    }
+}

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! `--jobs` sets how many cells run at once. Each needs up to a tenth of a core. With less, its clients exceed their timeouts, and
-//! make no progress. `--load` names the load of a released version, which `tests/versions/build` builds.
+//! make no progress. `--load` names the load of a released version, which `tests/versions/build` builds. `--released` names the
+//! folder that this script prints: a mutex of each released version then competes with the [readers].
 //!
 //! The matrix needs `redis-server` 7 or later, or the server program in `REDLOCK_TEST_SERVER`.
 
@@ -17,7 +18,9 @@ mod clients;
 mod events;
 #[path = "../../harness/mod.rs"]
 mod harness;
+mod holds;
 mod load;
+mod readers;
 mod run;
 mod servers;
 mod slots;
@@ -34,14 +37,14 @@ use self::cells::{Cell, SHORT};
 /// The argument of the process with the load.
 const LOAD: &str = "load";
 
-const USAGE: &str =
-    "usage: redlock-matrix [--short] [--seconds NUMBER] [--jobs NUMBER] [--load PROGRAM] [WORD...]";
+const USAGE: &str = "usage: redlock-matrix [--short] [--seconds NUMBER] [--jobs NUMBER] [--load PROGRAM] [--released FOLDER] [WORD...]";
 
 const LEGEND: &str = "\
 plain/fenced   4 kinds (mutex, set, semaphore, job) / 2 kinds (fenced mutex, election)
 lost           of how many kinds the holder lost its lock
 no lock        the longest time in which no client got a busy lock; new clients: the same for those that start every 3 s
-during→after   commands and connects per second and node; open: connections per node at the end";
+during→after   commands and connects per second and node; open: connections per node at the end
+rwlock         the holds of readers and writers";
 
 struct Options {
     cells: Vec<Cell>,
@@ -49,6 +52,7 @@ struct Options {
     length: Duration,
     jobs: usize,
     load: PathBuf,
+    released: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -56,7 +60,11 @@ fn main() -> ExitCode {
         load::main();
         return ExitCode::SUCCESS;
     }
-    let Some(Options { cells, length, jobs, load }) = options(std::env::args().skip(1)) else {
+    if let Some(role) = std::env::args().nth(1).filter(|first| readers::ROLES.contains(&first.as_str())) {
+        readers::play(&role);
+        return ExitCode::SUCCESS;
+    }
+    let Some(Options { cells, length, jobs, load, released }) = options(std::env::args().skip(1)) else {
         eprintln!("{USAGE}\ncells:");
         Cell::all().for_each(|cell| eprintln!("  {cell}"));
         return ExitCode::from(2);
@@ -72,7 +80,7 @@ fn main() -> ExitCode {
             return;
         }
         let cell = cells[number % cells.len()];
-        match run_apart(cell, &load) {
+        match run_apart(cell, &load, released.as_deref()) {
             Ok(Some(outcome)) => {
                 println!("ok      {cell:39} {outcome}");
                 passed.fetch_add(1, Ordering::Relaxed);
@@ -98,10 +106,10 @@ fn main() -> ExitCode {
 }
 
 /// Runs a cell on its own thread, so that a panic ends only this cell.
-fn run_apart(cell: Cell, load: &Path) -> Result<Option<run::Outcome>, String> {
+fn run_apart(cell: Cell, load: &Path, released: Option<&Path>) -> Result<Option<run::Outcome>, String> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(run::run(cell, load))
+        runtime.expect("a runtime").block_on(run::run(cell, load, released))
     };
     let builder = thread::Builder::new().name(cell.to_string());
     let result = thread::scope(|scope| builder.spawn_scoped(scope, run).expect("a thread").join());
@@ -113,7 +121,8 @@ fn run_apart(cell: Cell, load: &Path) -> Result<Option<run::Outcome>, String> {
 
 fn options(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
     let load = std::env::current_exe().expect("this program");
-    let mut options = Options { cells: Cell::all().collect(), length: Duration::ZERO, jobs: 10, load };
+    let mut options =
+        Options { cells: Cell::all().collect(), length: Duration::ZERO, jobs: 10, load, released: None };
     let mut words = Vec::new();
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
@@ -121,6 +130,7 @@ fn options(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
             "--seconds" => options.length = Duration::from_secs(arguments.next()?.parse().ok()?),
             "--jobs" => options.jobs = arguments.next()?.parse().ok().filter(|jobs| *jobs > 0)?,
             "--load" => options.load = arguments.next()?.into(),
+            "--released" => options.released = Some(arguments.next()?.into()),
             _ => words.push(argument),
         }
     }

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use crate::cells::{Cell, Deployment, Event};
 use crate::clients::Clients;
 use crate::harness::Server;
+use crate::readers::Readers;
 use crate::servers::{Servers, Traffic};
 use crate::{events, slots};
 
@@ -27,6 +28,7 @@ pub(crate) struct Outcome {
     /// For each node.
     during: Traffic,
     afterwards: Traffic,
+    rwlock_holds: usize,
 }
 
 /// What happened to some kinds of locks.
@@ -40,7 +42,7 @@ struct Effect {
 }
 
 /// Returns `None` if the server does not support the event.
-pub(crate) async fn run(cell: Cell, load: &Path) -> Option<Outcome> {
+pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Option<Outcome> {
     if cell.1 == Event::AtomicMigration && !slots::has_atomic_migration(&Server::start().await).await {
         return None;
     }
@@ -49,12 +51,14 @@ pub(crate) async fn run(cell: Cell, load: &Path) -> Option<Outcome> {
     let protection = if cell.is_strict() { " restart_protection=strict" } else { "" };
     clients.tell(&format!("deploy {}{protection}", servers.nodes(cell))).await;
     clients.progress("at the start").await;
+    let readers = Readers::start(cell, &servers.nodes(cell), released);
     // The servers must be older than `max_ttl`, or the exception for new servers applies.
     for server in servers.running() {
         let uptime = server.info("server", "uptime_in_seconds").await.parse().expect("a number");
         sleep(Duration::from_secs(13_u64.saturating_sub(uptime))).await;
     }
     clients.progress("before the event").await;
+    readers.progress("before the event").await;
 
     let before = servers.counters().await;
     clients.tell("measure").await;
@@ -64,6 +68,7 @@ pub(crate) async fn run(cell: Cell, load: &Path) -> Option<Outcome> {
     sleep(AFTERWARDS).await;
     clients.progress("at the end").await;
     let at_the_end = servers.counters().await;
+    let rwlock_holds = readers.progress("at the end").await;
 
     let measurements = clients.ask("measurements").await;
     let mut numbers = measurements.split(' ').map(|number| number.parse().expect("a number"));
@@ -76,7 +81,7 @@ pub(crate) async fn run(cell: Cell, load: &Path) -> Option<Outcome> {
     });
     let during = bounded(cell, recovered.since(&before), MAX_DURING, "during the event");
     let afterwards = bounded(cell, at_the_end.since(&recovered), MAX_AFTERWARDS, "afterwards");
-    Some(Outcome { excused, plain, fenced, during, afterwards })
+    Some(Outcome { excused, plain, fenced, during, afterwards, rwlock_holds })
 }
 
 /// Returns the traffic for each node.
@@ -97,7 +102,7 @@ fn bounded(Cell(deployment, event): Cell, all: Traffic, max: Traffic, when: &str
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Outcome { excused, plain, fenced, during, afterwards } = self;
+        let Outcome { excused, plain, fenced, during, afterwards, rwlock_holds } = self;
         let seconds = |of: fn(&Effect) -> Duration| {
             format!("{:4.1}/{:4.1} s", of(plain).as_secs_f32(), of(fenced).as_secs_f32())
         };
@@ -106,6 +111,7 @@ impl fmt::Display for Outcome {
         write!(f, "  new clients {}", seconds(|effect| effect.gap_of_new_clients))?;
         write!(f, "  commands {:4}→{:<4}", during.commands, afterwards.commands)?;
         write!(f, "  connects {:3}→{:<2}  open {:2}", during.connects, afterwards.connects, afterwards.open)?;
+        write!(f, "  rwlock {rwlock_holds:3}")?;
         if *excused > 0 {
             write!(f, "  {excused} overlaps within the documented exception")?;
         }
