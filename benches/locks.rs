@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use redis::Script;
 use redis::aio::MultiplexedConnection;
-use redlock_quorum::Redlock;
 use redlock_quorum::testing::MemoryNodes;
+use redlock_quorum::{Mutex, Redlock};
 
 use self::servers::Servers;
 
@@ -36,12 +36,13 @@ async fn main() {
         let mut rates = Vec::new();
         for _ in 0..ROUNDS {
             rates.push(
-                run_round(callers, |caller, start| use_library(in_memory.clone(), caller, start)).await,
+                run_round(callers, |caller, start| use_library(in_memory.mutex(name(caller)), start)).await,
             );
         }
         println!("3 in-memory nodes, {}: {} locks/s", in_words(callers), median(&mut rates));
     }
     compare_with_redis_crate(&Servers::start(1).addresses[0]).await;
+    compare_readers_with_mutexes(&Servers::start(1).addresses[0]).await;
     delays::measure(&Servers::start(3)).await;
 }
 
@@ -55,7 +56,8 @@ async fn compare_with_redis_crate(address: &str) {
             // Both in the same second, so that a slow moment of the machine affects both.
             let by_hand =
                 run_round(callers, |caller, start| use_redis_crate(connection.clone(), caller, start)).await;
-            let rate = run_round(callers, |caller, start| use_library(redlock.clone(), caller, start)).await;
+            let rate =
+                run_round(callers, |caller, start| use_library(redlock.mutex(name(caller)), start)).await;
             rates.push(rate);
             ratios.push(rate * 100 / by_hand);
         }
@@ -64,6 +66,22 @@ async fn compare_with_redis_crate(address: &str) {
             "1 Redis server, {}: {rate} locks/s, {ratio} % of the redis crate (stored: {stored} %)",
             in_words(callers)
         );
+    }
+}
+
+/// All readers share one lock, but each mutex has its own.
+async fn compare_readers_with_mutexes(address: &str) {
+    let redlock = Redlock::connect(address).await.expect("the server replies");
+    let reader = redlock.rwlock("shared").read();
+    for callers in [1, 64, 1_000] {
+        let mut ratios = Vec::new();
+        for _ in 0..ROUNDS / 2 {
+            let mutexes =
+                run_round(callers, |caller, start| use_library(redlock.mutex(name(caller)), start)).await;
+            let readers = run_round(callers, |_, start| use_library(reader.clone(), start)).await;
+            ratios.push(readers * 100 / mutexes);
+        }
+        println!("1 Redis server, {}: readers reach {} % of mutexes", in_words(callers), median(&mut ratios));
     }
 }
 
@@ -90,11 +108,14 @@ where
     locks * 1_000 / start.elapsed().as_millis()
 }
 
-async fn use_library(redlock: Redlock, caller: usize, start: Instant) -> u128 {
-    let mutex = redlock.mutex(format!("bench/{caller}"));
+fn name(caller: usize) -> String {
+    format!("bench/{caller}")
+}
+
+async fn use_library(mutex: Mutex, start: Instant) -> u128 {
     let mut locks = 0;
     while start.elapsed() < ROUND_TIME {
-        let guard = mutex.acquire().await.expect("no other caller uses this lock");
+        let guard = mutex.acquire().await.expect("no other caller excludes this one");
         guard.release().await.expect("the lock was held");
         locks += 1;
     }
