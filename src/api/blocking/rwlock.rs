@@ -3,17 +3,21 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::api::blocking::guard::{FencedGuard, Guard};
 use crate::api::blocking::locks::{FencedMutex, Mutex};
 use crate::client::thread::BackgroundThread;
+use crate::error::AcquireError;
 
 /// Any number of readers, or one writer. See [`RwLock`](crate::RwLock).
 ///
-/// **Unlike in `std`, `read` and `write` do not acquire the lock.** Call `acquire` or `run` on their result.
+/// `read`, `write` and `fenced_write` wait for the lock. For settings, `run` or `try_acquire`, begin with `reader`, `writer` or `fenced_writer`.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let redlock = redlock_quorum::blocking::Redlock::connect("redis://127.0.0.1")?;
-/// let _guard = redlock.rwlock("catalog").read().acquire()?;
+/// let catalog = redlock.rwlock("catalog");
+/// let _guard = catalog.read()?;
+/// assert!(catalog.writer().try_acquire()?.is_none());
 /// # Ok(())
 /// # }
 /// ```
@@ -24,21 +28,36 @@ pub struct RwLock {
 }
 
 impl RwLock {
+    /// Waits until this caller is one of the readers.
+    pub fn read(&self) -> Result<Guard, AcquireError> {
+        self.reader().acquire()
+    }
+
+    /// Waits until this caller is the only holder.
+    pub fn write(&self) -> Result<Guard, AcquireError> {
+        self.writer().acquire()
+    }
+
+    /// Like [`write`](RwLock::write), with a fencing token.
+    pub fn fenced_write(&self) -> Result<FencedGuard, AcquireError> {
+        self.fenced_writer().acquire()
+    }
+
     /// The side of the readers. See [`RwLock::read`](crate::RwLock::read).
     #[must_use = "this does not acquire the lock: call `acquire` or `run`"]
-    pub fn read(&self) -> Mutex {
+    pub fn reader(&self) -> Mutex {
         Mutex { lock: self.lock.read(), thread: self.thread.clone() }
     }
 
     /// The side of the writers. See [`RwLock::write`](crate::RwLock::write).
     #[must_use = "this does not acquire the lock: call `acquire` or `run`"]
-    pub fn write(&self) -> Mutex {
+    pub fn writer(&self) -> Mutex {
         Mutex { lock: self.lock.write(), thread: self.thread.clone() }
     }
 
     /// The side of the writers, with a fencing token. See [`RwLock::fenced_write`](crate::RwLock::fenced_write).
     #[must_use = "this does not acquire the lock: call `acquire` or `run`"]
-    pub fn fenced_write(&self) -> FencedMutex {
+    pub fn fenced_writer(&self) -> FencedMutex {
         FencedMutex { lock: self.lock.fenced_write(), thread: self.thread.clone() }
     }
 }
