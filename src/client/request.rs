@@ -11,7 +11,7 @@ use crate::protocol::settings::{
     DEFAULT_ACQUIRE_TIMEOUT, LockOptions, check_acquire_timeout, check_namespace, check_resource,
     check_signature,
 };
-use crate::protocol::wire::{Key, Signature};
+use crate::protocol::wire::{Key, Signature, Usage};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
@@ -73,7 +73,7 @@ impl LockRequest {
 
     pub(crate) fn key(&self) -> Key {
         let key = Key::of_lock(&self.namespace, &self.resource);
-        if self.access == Access::Read { key.shared() } else { key }
+        if self.access == Access::Read { key.with(Usage::Shared) } else { key }
     }
 
     /// Checks the settings. Nothing is sent before this has succeeded.

@@ -4,39 +4,42 @@
 //!
 //! * **A writer** takes the gate, and then the lock. From then on, the nodes deny new readers. It keeps the gate until its hold ends,
 //!   so that the others wait for a notification.
-//! * **A reader** tries the lock once. If that fails, it takes the gate, then the lock, and releases the gate.
+//! * **A reader** tries the lock once. If that fails, it waits in a local queue of readers. The first one there takes the gate, then the
+//!   lock, and releases the gate. This *admits* all that wait in the queue by then, so a backlog needs only one turn.
+//!
+//! A mutex does not use the gate. If one is in the way, the first reader waits for the lock like another mutex, and then shares it.
 //!
 //! Losing the gate ends no hold.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::acquire::{Hold, unless_held};
 use crate::client::active_claim::{CheckedLock, Purpose};
+use crate::client::cause::Cause;
 use crate::client::request::{Access, LockRequest};
+use crate::clock::sleep_until;
 use crate::error::AcquireError;
-use crate::protocol::claim::retry::{AcquireDeadline, LONGEST_SLEEP_UNNOTIFIED};
-use crate::protocol::readers::{READER_AT_GATE, WRITER_AT_GATE};
-use crate::protocol::settings::{LockConfig, Renewal, WaitBy};
-use crate::protocol::wire::Signature;
+use crate::protocol::claim::retry::{AcquireDeadline, LONGEST_SLEEP};
+use crate::protocol::event::FailureReason;
+use crate::protocol::readers::{READER_AT_GATE, READERS, WRITER_AT_GATE};
+use crate::protocol::settings::{LockConfig, Renewal};
+use crate::protocol::wire::{Signature, Usage};
+
+/// Admits the waiting readers whose number is smaller.
+struct Admission(u64);
 
 impl LockRequest {
     /// Like [`acquire`](Self::acquire), for a reader or a writer.
     pub(crate) async fn acquire_in_order(&self, mut deadline: AcquireDeadline) -> Result<Hold, AcquireError> {
         let lock = self.check()?;
         self.call(&lock.key, async {
-            if self.access == Access::Write {
-                let gate = self.take_gate(&lock, &mut deadline).await?;
-                return Ok(with_gate(self.take(&lock, deadline).await?, gate));
+            if self.access == Access::Read {
+                return self.read(&lock, deadline).await;
             }
-            let reader = polling(&lock);
-            match self.take(&reader, AcquireDeadline::OnceUntil(deadline.ends_at())).await {
-                Err(AcquireError::Held(_) | AcquireError::NoQuorum(_) | AcquireError::NotReady { .. })
-                    if self.now() < deadline.ends_at() => {}
-                result => return result,
-            }
-            let _gate = self.take_gate(&lock, &mut deadline).await?;
-            self.take(&reader, deadline).await
+            let gate = self.take_gate(&lock, &mut deadline).await?;
+            Ok(with_gate(self.take(&lock, deadline).await?, gate))
         })
         .await
     }
@@ -54,12 +57,102 @@ impl LockRequest {
         unless_held(acquired.await)
     }
 
+    async fn read(&self, lock: &CheckedLock, mut deadline: AcquireDeadline) -> Result<Hold, AcquireError> {
+        let (claims, clock) = (&self.client.claims, &*self.client.context.clock);
+        let denial = match self.try_to_read(lock, deadline).await? {
+            Break(hold) => return Ok(hold),
+            Continue(denial) => denial,
+        };
+        let queue = lock.key.queue_of_readers();
+        while self.now() < deadline.ends_at() {
+            let number = claims.next_number();
+            let position = tokio::select! {
+                biased;
+                () = sleep_until(clock, deadline.ends_at()) => break,
+                position = self.wait_for_turn(&queue, self.max_waiters) => position?,
+            };
+            let Some(admission) = position.inherit::<Admission>().filter(|admission| number < admission.0)
+            else {
+                let _gate = self.take_gate(lock, &mut deadline).await?;
+                let Some(hold) = self.read_with_gate(lock, deadline).await? else { break };
+                position.leave_for_next(Box::new(Admission(claims.next_number())));
+                return Ok(hold);
+            };
+            position.leave_for_next(admission);
+            drop(position);
+            if let Break(hold) = self.try_to_read(&admitted(lock), deadline).await? {
+                return Ok(hold);
+            }
+        }
+        Err(self.local_cause(lock).unwrap_or(denial))
+    }
+
+    /// Returns `None` if the deadline has interrupted a try.
+    async fn read_with_gate(
+        &self,
+        lock: &CheckedLock,
+        deadline: AcquireDeadline,
+    ) -> Result<Option<Hold>, AcquireError> {
+        let mut reader = lock.clone();
+        loop {
+            if let Break(hold) = self.try_to_read(&reader, deadline).await? {
+                return Ok(Some(hold));
+            }
+            if self.now() >= deadline.ends_at() {
+                return Ok(None);
+            }
+            let mutex = CheckedLock { key: lock.key.with(Usage::Exclusive), ..self.gate(lock) };
+            // The next try follows the release or the `LeaveWaitList` on each connection, so it is ahead of a notified waiter.
+            reader = tokio::select! {
+                biased;
+                turn = self.take(&mutex, deadline) => turn.map(|_released| admitted(lock))?,
+                () = self.wait_until_no_writer_is_seen(lock) => lock.clone(),
+            };
+        }
+    }
+
+    /// A reader that waits like a mutex keeps out all others. So it must stop if the mutex before it has given up.
+    async fn wait_until_no_writer_is_seen(&self, lock: &CheckedLock) {
+        loop {
+            sleep_until(&*self.client.context.clock, self.now() + LONGEST_SLEEP).await;
+            if let Some(Cause::Nodes(failure)) = self.client.queue.cause(&lock.key)
+                && let FailureReason::Held { by } = &failure.reason
+                && by.as_ref().is_none_or(|value| value.as_bytes() == READERS)
+            {
+                return;
+            }
+        }
+    }
+
+    /// Continues with an error that waiting can cure.
+    async fn try_to_read(
+        &self,
+        lock: &CheckedLock,
+        deadline: AcquireDeadline,
+    ) -> Result<ControlFlow<Hold, AcquireError>, AcquireError> {
+        use AcquireError::{Held, NoQuorum, NotReady, TooLate};
+        match self.take(lock, AcquireDeadline::OnceUntil(deadline.ends_at())).await {
+            Err(error @ (Held(_) | NoQuorum(_) | NotReady { .. } | TooLate(_))) => Ok(Continue(error)),
+            result => result.map(Break),
+        }
+    }
+
+    /// Returns what the first caller of this client has seen of the lock, or else of the gate.
+    fn local_cause(&self, lock: &CheckedLock) -> Option<AcquireError> {
+        let keys = [lock.key.clone(), lock.key.gate()];
+        keys.iter().find_map(|key| Some(self.client.queue.cause(key)?.into_error(key, self.now())))
+    }
+
     async fn take_gate(
         &self,
         lock: &CheckedLock,
         deadline: &mut AcquireDeadline,
     ) -> Result<Hold, AcquireError> {
-        let hold = self.take(&self.gate(lock), *deadline).await?;
+        let hold = self.take(&self.gate(lock), *deadline).await.map_err(|error| match &error {
+            // The local caller that has the gate may itself wait for the lock.
+            AcquireError::Held(held) if held.is_local() => self.local_cause(lock).unwrap_or(error),
+            _ => error,
+        })?;
         // Restarted nodes may have extended the default timeout. The lock then needs time for one attempt, too.
         let now = self.now();
         if now >= deadline.ends_at() {
@@ -87,12 +180,6 @@ fn with_gate(lock: Hold, gate: Hold) -> Hold {
     lock
 }
 
-/// A reader must not join the wait list of the lock, where it would keep out all readers. It only polls while it has the gate, and a
-/// mutex or a dead writer has the lock.
-fn polling(lock: &CheckedLock) -> CheckedLock {
-    let mut config = LockConfig::clone(&lock.config);
-    if config.wait_by == WaitBy::Notification {
-        config.wait_by = WaitBy::Polling(LONGEST_SLEEP_UNNOTIFIED);
-    }
-    CheckedLock { config: Arc::new(config), ..lock.clone() }
+fn admitted(lock: &CheckedLock) -> CheckedLock {
+    CheckedLock { key: lock.key.with(Usage::Admitted), ..lock.clone() }
 }

@@ -6,13 +6,15 @@
 //! | `NAMESPACE#readers:NAME` | the value of each reader, and its end on the node's clock |
 //! | `NAMESPACE:rwlock:NAME` | the *gate*: an ordinary lock that only decides the order. See `client/rwlock.rs` |
 //!
-//! A reader is an ordinary claim with a [shared key](super::wire::Key::shared). Only the nodes treat it differently:
+//! A reader is an ordinary claim with a [shared key](super::wire::Usage::Shared). Only the nodes treat it differently:
 //!
 //! 1. If the lock key has another value than [`READERS`], the reader changes nothing.
-//! 2. A *new* reader is also denied while a writer has the gate, or while other readers hold the lock and it has a wait list.
+//! 2. A *new* reader is also denied while a writer has the gate, or the lock has a wait list, unless it is
+//!    [admitted](super::wire::Usage::Admitted).
 //! 3. If the lock key is missing, all former readers are forgotten: a writer may have held the lock since then.
 //! 4. The end of a reader never moves back.
-//! 5. The release of the last reader deletes the lock key, and notifies a waiter.
+//! 5. The release of the last reader deletes the lock key, and notifies a waiter. That one stays in the wait list, so a reader in a
+//!    tight loop does not overtake it.
 //!
 //! # Why do a reader and a writer never hold the lock together?
 //!

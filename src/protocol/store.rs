@@ -310,9 +310,9 @@ impl Store {
 
     fn add_reader(&mut self, now: Instant, key: &Key, value: &Value, ttl: Ttl) -> Answer {
         let is_writer = |gate: &mut Entry| gate.value.metadata() == Some(WRITER_AT_GATE);
-        let writer_waits = self.find(now, &key.gate()).is_some_and(is_writer)
-            || self.find(now, key).is_some() && self.list(now, key).is_some();
-        if writer_waits || self.extend_reader(now, key, value, ttl, true) == Answer::Foreign {
+        let must_wait = !key.is_admitted()
+            && (self.find(now, &key.gate()).is_some_and(is_writer) || self.list(now, key).is_some());
+        if must_wait || self.extend_reader(now, key, value, ttl, true) == Answer::Foreign {
             return Answer::Denied;
         }
         Answer::Granted
@@ -343,8 +343,20 @@ impl Store {
         let Some(mut readers) = self.take_readers(now, key) else { return Answer::Foreign };
         let was_present = readers.remove(value);
         self.put_readers(key, readers);
-        let others_wait = !self.entries.contains_key(key) && self.notify_first(now, key, true, messenger);
+        let others_wait = !self.entries.contains_key(key) && self.notify_and_keep(now, key, messenger);
         if was_present { Answer::Deleted { others_wait } } else { Answer::Missing }
+    }
+
+    /// Notifies the first waiter that listens, and leaves it in the list.
+    fn notify_and_keep(&mut self, now: Instant, key: &Key, messenger: &mut dyn Messenger) -> bool {
+        while let Some(list) = self.list(now, key) {
+            if list.waiters.first().is_some_and(|(_, waiter)| messenger.notify(waiter, key)) {
+                return true;
+            }
+            list.waiters.pop_first();
+            self.forget_an_empty_list(key);
+        }
+        false
     }
 
     /// Removes the readers of a lock, and returns those that still hold it. `None` if the lock key has another value.
@@ -472,24 +484,15 @@ impl Store {
         messenger: &mut dyn Messenger,
     ) -> bool {
         match notify {
-            NotifyNext::No => false,
-            NotifyNext::ReportOnly => self.list(now, key).is_some(),
-            NotifyNext::Yes => self.notify_first(now, key, false, messenger),
+            NotifyNext::No => return false,
+            NotifyNext::ReportOnly => return self.list(now, key).is_some(),
+            NotifyNext::Yes => {}
         }
-    }
-
-    fn notify_first(
-        &mut self,
-        now: Instant,
-        key: &Key,
-        includes_caller: bool,
-        messenger: &mut dyn Messenger,
-    ) -> bool {
         for _ in 0..LONGEST_LIST {
             let first = self.list(now, key).and_then(|list| list.waiters.pop_first());
             self.forget_an_empty_list(key);
             let Some((_, waiter)) = first else { return false };
-            if (includes_caller || messenger.caller() != Some(&waiter)) && messenger.notify(&waiter, key) {
+            if messenger.caller() != Some(&waiter) && messenger.notify(&waiter, key) {
                 return true;
             }
         }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::protocol::fencing::token::FURTHEST_AHEAD;
 use crate::protocol::quorum::Quorum;
+use crate::protocol::wire::Usage;
 
 fn at(millis: u64) -> Instant {
     Instant::from_nanos(millis * 1_000_000)
@@ -30,7 +31,7 @@ fn answer(store: &mut Store, time: u64, words: &str) -> String {
     let ttl = words.next().map_or(0, |millis| millis.parse().expect("milliseconds"));
     let ttl = Ttl::from_duration(Duration::from_millis(ttl));
     let key = Key::of_lock("", b"k");
-    let key = if value.as_bytes().starts_with(b"r") { key.shared() } else { key };
+    let key = if value.as_bytes().starts_with(b"r") { key.with(Usage::Shared) } else { key };
     let command = match verb {
         "acquire" => Command::Acquire { key, value, ttl },
         "extend" => {

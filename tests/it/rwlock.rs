@@ -119,6 +119,59 @@ async fn waiting_mutex_keeps_out_new_readers() {
     drop(second.await.expect("no panic").expect("its turn"));
 }
 
+/// Guarantee: No starvation of either side
+#[tokio::test(start_paused = true)]
+async fn backlog_of_readers_enters_in_one_turn() {
+    const JOB: Duration = Duration::from_secs(1);
+    for is_mutex in [false, true] {
+        let nodes = MemoryNodes::new(3);
+        (0..3).for_each(|node| nodes.delay(node, AT_ONCE));
+        for _ in 0..2 {
+            let client = nodes.redlock();
+            let writer = if is_mutex { client.mutex("a") } else { client.rwlock("a").write() };
+            tokio::spawn(async move { while writer.run(async |_| sleep(JOB).await).await.is_ok() {} });
+        }
+        sleep(JOB / 2).await;
+        let reader = nodes.redlock().rwlock("a").read().acquire_timeout(JOB * 3);
+        let readers = (0..200).map(|_| tokio::spawn(reader.run(async |_| ())));
+        for read in join_all(readers).await {
+            read.expect("no panic").expect("its turn");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn mutex_that_gives_up_lets_readers_in() {
+    let nodes = MemoryNodes::new(3);
+    let lock = nodes.redlock().rwlock("a");
+    let _first = lock.read().await.expect("free");
+    let mutex = tokio::spawn(nodes.redlock().mutex("a").acquire_timeout(TTL).acquire());
+    sleep(AT_ONCE).await;
+    let start = Instant::now();
+    let _second = lock.read().await.expect("no writer waits");
+    assert!(mutex.is_finished() && start.elapsed() < TTL + Duration::from_secs(2), "{:?}", start.elapsed());
+    assert!(is_free(lock.read()).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_behind_a_waiting_local_caller_names_the_holder() {
+    let nodes = MemoryNodes::new(3);
+    let _holder = nodes.redlock().mutex("a").metadata("import").await.expect("free");
+    let lock = nodes.redlock().rwlock("a");
+    for first in [lock.read(), lock.write()] {
+        let first = tokio::spawn(first.acquire());
+        sleep(AT_ONCE).await;
+        for next in [lock.read(), lock.write()] {
+            let error = next.acquire_timeout(TTL).await.expect_err("held");
+            assert!(
+                matches!(&error, AcquireError::Held(held) if held.metadata() == Some("import")),
+                "{error}"
+            );
+        }
+        first.await.expect("no panic").expect_err("held");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn writer_that_gives_up_lets_readers_in() {
     let nodes = MemoryNodes::new(3);
@@ -283,11 +336,14 @@ async fn blocking_readers_exclude_writers() {
     let builder = cluster.builder();
     let test = tokio::task::spawn_blocking(|| {
         let lock = builder.connect_blocking().expect("reachable").rwlock("a");
-        let readers = [(); 2].map(|()| lock.read().acquire().expect("free"));
-        assert!(lock.write().try_acquire().expect("a quorum").is_none());
+        let readers = [(); 2].map(|()| lock.read().expect("free"));
+        assert!(lock.writer().try_acquire().expect("a quorum").is_none());
         drop(readers);
-        let _writer = lock.fenced_write().acquire().expect("free");
-        assert!(lock.read().try_acquire().expect("a quorum").is_none());
+        let writer = lock.write().expect("free");
+        assert!(lock.reader().try_acquire().expect("a quorum").is_none());
+        drop(writer);
+        let _writer = lock.fenced_write().expect("free");
+        assert!(lock.reader().try_acquire().expect("a quorum").is_none());
     });
     promptly(test).await.expect("no panic");
 }

@@ -14,8 +14,8 @@ use crate::client::request::Access;
 ///
 /// * Readers and writers wait in one queue, so neither side starves: a waiting writer keeps out new readers.
 /// * **Do not nest reads.** The second one waits behind a writer, which waits for the first. There is no upgrade or downgrade, either.
-/// * A [mutex](crate::Redlock::mutex) with the same name is a writer, also in older versions of this library. But it does not wait in that
-///   queue: a busy mutex can starve readers, and the other way round.
+/// * A [mutex](crate::Redlock::mutex) with the same name is a writer, also in older versions of this library. It takes turns with the
+///   first waiter of that queue.
 /// * `inspect` shows all readers as one holder, `readers`. `force_release` of either side deletes the lock of all holders. A reader notices
 ///   this only at its next renewal.
 /// * Readers need ACL permissions that are optional for a mutex: `+zadd`, `+zrem` and `+zrange`.

@@ -58,7 +58,7 @@ pub(crate) enum Purpose {
     Fenced,
     /// A fenced lock that is meant to be held for a long time.
     Leadership,
-    /// Only orders the readers and writers of another lock, so it has no metrics and no log messages.
+    /// Only orders readers and writers, so it has no metrics and no log messages.
     Gate,
 }
 

@@ -132,7 +132,7 @@ static RELEASE: Script = script!(include_str!("scripts/release.lua"));
 static JOIN_WAIT_LIST: Script = script!(include_str!("scripts/join_wait_list.lua"));
 static RELEASE_BATCH: Script =
     framed!("KEYS, ARGV", [include_str!("scripts/release.lua")], "scripts/release_batch.lua");
-static READERS: Script = framed!("KEYS, ARGV", [include_str!("scripts/release.lua")], "scripts/readers.lua");
+static READERS: Script = script!(include_str!("scripts/readers.lua"));
 static INSPECT: Script = script!(include_str!("scripts/inspect.lua"));
 static PROCLAIM: Script = script!(include_str!("scripts/proclaim.lua"));
 static REMOVE: Script = script!(include_str!("scripts/remove.lua"));
@@ -213,6 +213,9 @@ pub(super) fn encode(
     let (more_keys, more_arguments) = marker_check.size();
     let channel = lists.channel();
     match command {
+        Command::Acquire { key, value, ttl } if key.is_admitted() => {
+            call_readers_script(key, None, false, call, ("acquire", value, *ttl), out);
+        }
         Command::Acquire { key, value, ttl } if key.is_shared() => {
             let has_list = lists != WaitListAccess::Forbidden;
             call_readers_script(key, Some(&key.gate()), has_list, call, ("acquire", value, *ttl), out);

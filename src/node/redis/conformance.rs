@@ -27,7 +27,7 @@ use crate::protocol::store::{LONGEST_LIST, Messenger, Precision, Store, WAIT_LIS
 use crate::protocol::time::{Drift, Instant, Ttl};
 use crate::protocol::wire::{
     Answer, Command, Intent, Key, KeyState, LeaseId, MarkerReport, NodeAnswer, NodeIndex, NotifyNext,
-    Proclamation, Refusal, Signature, Unknown, Value, Waiter,
+    Proclamation, Refusal, Signature, Unknown, Usage, Value, Waiter,
 };
 use crate::random;
 use futures::future::join_all;
@@ -293,7 +293,7 @@ fn trace() -> impl Strategy<Value = Vec<TraceStep>> {
 /// Readers share one lock, while writers, waiters and an operator get in their way.
 fn readers() -> impl Strategy<Value = Vec<TraceStep>> {
     key().prop_flat_map(|key| {
-        let (lock, shared) = (|| Just(key.clone()), || Just(key.shared()));
+        let (lock, shared) = (|| Just(key.clone()), || select(vec![key.with(Usage::Shared), key.with(Usage::Admitted)]));
         let (linger, retry_for, vote_check) = (Ttl::ZERO, Duration::ZERO, VoteCheck::ByClient);
         let at_gate = |metadata| Value::new(LeaseId(4), &Signature::new("anna", Some(metadata)));
         let gates = select([READER_AT_GATE, WRITER_AT_GATE].map(at_gate).to_vec());

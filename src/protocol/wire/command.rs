@@ -31,7 +31,7 @@ pub enum NotifyNext {
 
 /// A command to one node.
 ///
-/// With a [shared key](Key::shared), `Acquire`, `Extend` and `Release` are about one [reader](crate::protocol::readers). Its release ignores
+/// With a [shared key](Key::is_shared), `Acquire`, `Extend` and `Release` are about one [reader](crate::protocol::readers). Its release ignores
 /// `linger` and `notify`: the last reader always notifies a waiter, who may have seen other readers on a majority.
 ///
 /// To add a command, change these files. The compiler names most other places that must handle the command and its answers.

@@ -36,8 +36,17 @@ struct Name {
     bytes: Box<[u8]>,
     /// Length of the namespace in bytes.
     namespace: usize,
-    /// See [`Key::shared`].
-    is_shared: bool,
+    usage: Usage,
+}
+
+/// How a claim uses a lock key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Usage {
+    Exclusive,
+    /// As one of its [readers](crate::protocol::readers).
+    Shared,
+    /// As a reader whose turn it is. It goes before writers that wait.
+    Admitted,
 }
 
 impl Key {
@@ -60,17 +69,21 @@ impl Key {
     }
 
     fn named(bytes: Box<[u8]>, namespace: usize) -> Self {
-        Key(Arc::new(Name { bytes, namespace, is_shared: false }))
+        Key(Arc::new(Name { bytes, namespace, usage: Usage::Exclusive }))
     }
 
-    /// Returns the same lock key for one of its [readers](crate::protocol::readers). Both keys are equal, so their commands keep their order.
+    /// Returns the same lock key for another usage. Both keys are equal, so their commands keep their order.
     #[must_use]
-    pub fn shared(&self) -> Self {
-        Key(Arc::new(Name { bytes: self.0.bytes.clone(), is_shared: true, ..*self.0 }))
+    pub fn with(&self, usage: Usage) -> Self {
+        Key(Arc::new(Name { bytes: self.0.bytes.clone(), usage, ..*self.0 }))
     }
 
     pub fn is_shared(&self) -> bool {
-        self.0.is_shared
+        self.0.usage != Usage::Exclusive
+    }
+
+    pub fn is_admitted(&self) -> bool {
+        self.0.usage == Usage::Admitted
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -101,6 +114,11 @@ impl Key {
         [self.namespace(), READERS_MARK, self.resource()]
     }
 
+    /// Returns the name of the local queue of its readers. It is never sent to a node.
+    pub fn queue_of_readers(&self) -> Self {
+        Key::named(self.readers().concat().into(), self.0.namespace)
+    }
+
     /// Returns the lock that orders the readers and writers of this one: `{namespace}:rwlock:{resource}`.
     pub fn gate(&self) -> Self {
         let (start, resource) = self.0.bytes.split_at(self.0.bytes.len() - self.resource().len());
@@ -118,7 +136,7 @@ impl Key {
         // With an empty namespace, the name of the lock follows the tag.
         let separator: &[u8] = if self.0.namespace == 0 { b":" } else { b"" };
         let bytes = [tag, separator, self.as_bytes()].concat().into();
-        Key(Arc::new(Name { bytes, namespace: tag.len() + self.0.namespace, is_shared: self.0.is_shared }))
+        Key(Arc::new(Name { bytes, namespace: tag.len() + self.0.namespace, usage: self.0.usage }))
     }
 
     fn resource(&self) -> &[u8] {
@@ -207,8 +225,9 @@ mod tests {
             assert_eq!(key.as_bytes(), lock.as_bytes());
             assert_eq!(key.wait_list().concat(), list.as_bytes());
             assert_eq!(key.marker().concat(), marker.as_bytes());
-            let shared = Key::of_lock(namespace, b"a").shared().tagged(&tag);
+            let shared = Key::of_lock(namespace, b"a").with(Usage::Shared).tagged(&tag);
             assert!(shared.is_shared() && shared == key && !shared.gate().is_shared());
+            assert!(!shared.is_admitted() && key.with(Usage::Admitted).tagged(&tag).is_admitted());
             assert_eq!(shared.gate(), Key::of_lock(namespace, b"rwlock:a").tagged(&tag));
             let without_tag = &key.wait_list().concat()[tag.as_str().len()..];
             assert_eq!(Key::of_wait_list(without_tag), Some(Key::of_lock(namespace, b"a")));

@@ -132,12 +132,16 @@ async fn random_call(process: &Process, redlock: &Redlock, holds: &Holds) {
 fn busy_readers_and_writers_all_get_their_turns() {
     const MAX_WAIT: Duration = secs(2);
     // The callers of each process.
-    let mixes: [&[&str]; 5] = [
+    let mixes: [&[&str]; 9] = [
         &["rr", "rr", "rr", "rr", "w", "w"],
         &["r", "w", "w", "w", "w"],
         &["rrrrw"],
         &["wwwr"],
         &["rrw", "rww", "rrr"],
+        &["m", "m", "r", "w"],
+        &["rrrr", "r", "m", "w"],
+        &["mmr", "rw"],
+        &["r", "m"],
     ];
     for (number, (nodes, mix)) in
         (1..).zip([1, 3].into_iter().flat_map(|nodes| mixes.map(|mix| (nodes, mix))))
@@ -151,7 +155,11 @@ fn busy_readers_and_writers_all_get_their_turns() {
                 simulation.start([format!("{index}-{callers}")], async move |process| {
                     let redlock = process.redlock();
                     let caller = async |letter| {
-                        let side = if letter == 'r' { Side::Read } else { Side::Write };
+                        let side = match letter {
+                            'r' => Side::Read,
+                            'w' => Side::Write,
+                            _ => Side::Mutex,
+                        };
                         while process.elapsed() < MAX_WAIT * 3 {
                             let called = process.elapsed();
                             let guard = side.of(&redlock).acquire_timeout(MAX_WAIT).await;

@@ -324,7 +324,7 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::FirstReleaseFreesAll, 0),
     (Mutant::CheckShortensReader, 42),
     (Mutant::RestoredReaderReplacesWriter, 4),
-    (Mutant::FormerReadersReturn, 3),
+    (Mutant::FormerReadersReturn, 303),
     (Mutant::ReaderIgnoresRestartWait, 290),
 ];
 

@@ -1,8 +1,8 @@
--- Acquires, extends or releases a lock for one of its readers. protocol/readers.rs has the rules. `execute` is release.lua.
+-- Acquires, extends or releases a lock for one of its readers. protocol/readers.rs has the rules.
 --
 -- KEYS[1]  lock key
 -- KEYS[2]  readers: their values, sorted by their ends (server time in milliseconds)
--- KEYS[3]  for 'acquire': the gate. For 'release', optional: wait list
+-- KEYS[3]  optional. For 'acquire': the gate; an admitted reader has none. For 'release': wait list
 -- KEYS[4]  for 'acquire', optional: wait list
 -- ARGV[1]  'acquire', 'extend', 'restore' (extend, and add a missing reader again) or 'release'
 -- ARGV[2]  value of this reader
@@ -37,7 +37,7 @@ if value and value ~= READERS then
 end
 
 if action == 'acquire' then
-  if redis.call('GETRANGE', KEYS[3], -6, -1) == ':write' or value and KEYS[4] and redis.pcall('EXISTS', KEYS[4]) == 1 then
+  if KEYS[3] and redis.call('GETRANGE', KEYS[3], -6, -1) == ':write' or KEYS[4] and redis.pcall('EXISTS', KEYS[4]) == 1 then
     return -1
   end
   -- Changes nothing. A server without free memory refuses only the first write of a script.
@@ -78,5 +78,19 @@ if latest then
   return result
 end
 
--- Without a channel, so that a writer of this client is notified, too.
-return execute({ lock, KEYS[3] }, { READERS, '' }) == 2 and result * 2 or result
+redis.call('DEL', lock)
+
+-- As in release.lua, but the waiter stays in the list, and can be a writer of this client.
+for _ = 1, KEYS[3] and 10000 or 0 do
+  local first = redis.pcall('ZRANGE', KEYS[3], 0, 0)[1]
+  if not first then
+    break
+  end
+  local listeners = redis.pcall('PUBLISH', first, KEYS[3])
+  if type(listeners) == 'number' and listeners > 0 then
+    return result * 2
+  end
+  redis.pcall('ZREM', KEYS[3], first)
+end
+
+return result

@@ -14,7 +14,7 @@ use crate::protocol::restart_check::{RestartCheck, Voters};
 use crate::protocol::session::Session;
 use crate::protocol::settings::{LockConfig, WaitBy};
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Command, LeaseId, NodeIndex, Signature, Waiter};
+use crate::protocol::wire::{Command, LeaseId, NodeIndex, Signature, Usage, Waiter};
 use crate::scope::{START, Scope};
 
 #[derive(Clone, Hash)]
@@ -158,10 +158,10 @@ impl World {
         let signature = Signature::new(&name(client), None);
         let latest = patience.ends_at_latest();
         let mut claim = if self.scope.is_reader(client) {
-            // As in `client/rwlock.rs`. The gate only delays claims, so it is left out.
+            // The gate and the wait list only delay a reader, so it is admitted at once. It never joins a wait list.
             let wait_by = WaitBy::Polling(Duration::from_millis(100));
             let config = LockConfig { wait_by, hold_at_least: Duration::ZERO, ..(*config).clone() };
-            Claim::new(Self::key().shared(), signature, config.into(), patience)
+            Claim::new(Self::key().with(Usage::Admitted), signature, config.into(), patience)
         } else {
             Claim::new(Self::key(), signature, config, patience)
         };
