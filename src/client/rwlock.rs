@@ -52,7 +52,14 @@ impl LockRequest {
                 return self.try_take(&lock).await;
             }
             let gate = self.try_take(&self.gate(&lock)).await?;
-            Ok(with_gate(self.try_take(&lock).await?, gate))
+            match self.try_take(&lock).await {
+                Ok(hold) => Ok(with_gate(hold, gate)),
+                Err(error) => {
+                    // Otherwise, the gate could still deny a reader that tries after this call.
+                    gate.release().await;
+                    Err(error)
+                }
+            }
         });
         unless_held(acquired.await)
     }

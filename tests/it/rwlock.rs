@@ -264,6 +264,19 @@ async fn free_lock_takes_one_round_trip_to_read_and_two_to_write() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn failed_try_of_a_writer_denies_no_later_reader() {
+    let nodes = MemoryNodes::new(3);
+    (0..3).for_each(|node| nodes.delay(node, AT_ONCE));
+    let lock = nodes.redlock().rwlock("a");
+    let _reader = lock.read().await.expect("free");
+    let start = Instant::now();
+    assert!(!is_free(lock.write()).await);
+    // The gate, the lock, its holder, and the confirmed release of the gate.
+    assert_eq!(start.elapsed(), AT_ONCE * 4);
+    assert!(is_free(lock.read()).await);
+}
+
 #[tokio::test]
 async fn thousand_readers_hold_one_lock() {
     let cluster = Cluster::start(1).await;
@@ -281,7 +294,7 @@ async fn thousand_readers_hold_one_lock() {
 async fn missing_permission_of_a_reader_is_named_and_leaves_no_key() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
-    for command in ["zrange", "zadd", "zrem", "time"] {
+    for command in ["zrange", "zadd", "zrem", "time", "pexpire"] {
         server.type_in::<()>(&format!("ACL SETUSER locks -{command}")).await;
         let error = cluster.redlock().await.rwlock("a").read().await.expect_err(command);
         let text = error.to_string();
@@ -374,5 +387,28 @@ async fn command_reads_with_readers_and_writes_alone() {
     for options in ["--read --at-most 2", "--write --at-most 2", "--read --fenced", "--read --write"] {
         let (code, error) = run(options).await;
         assert!(code == 125 && error.contains("cannot be used with"), "{options}: {error}");
+    }
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn command_shows_and_releases_the_gate_but_no_mutex_with_its_name() {
+    let cluster = Cluster::start(1).await;
+    let redlock = async |arguments: &str| {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+        command.args(arguments.split(' '));
+        command.env("REDLOCK_NODES", cluster.servers[0].address()).env("REDLOCK_NODE_TIMEOUT", "2s");
+        let output = promptly(command.output()).await.expect("started");
+        String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8")
+    };
+    let client = cluster.builder().holder("anna").connect().await.expect("reachable");
+    for (metadata, is_gate) in [("write", true), ("other", false)] {
+        // Like a writer that was paused before it got the lock.
+        let _gate = client.mutex("rwlock:a").metadata(metadata).await.expect("free");
+        for arguments in ["status a", "run a --read -n -v -- true", "release -y a"] {
+            let text = redlock(arguments).await;
+            assert_eq!(text.contains("the writer anna has its turn"), is_gate, "{arguments}: {text}");
+        }
+        assert_eq!(cluster.servers[0].type_in::<bool>("EXISTS redlock:rwlock:a").await, !is_gate);
     }
 }

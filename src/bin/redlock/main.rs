@@ -4,6 +4,7 @@ mod child;
 mod connect;
 #[path = "../../config/duration.rs"]
 mod duration;
+mod gate;
 mod init;
 mod jobs;
 mod list;
@@ -239,6 +240,7 @@ When it ends, the processes that it has started are killed. Daemons continue.";
 
 const LIST_HELP: &str = "\
 'redlock status NAME' shows the details of a lock, and 'redlock release NAME' deletes it.
+rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A release of NAME deletes both.
 A lock with 'no majority seen' can still be held: its other keys may be on a server that is down.
 The list is not a snapshot. It can miss a lock that begins or ends meanwhile.
 The Redis user needs the ACL permission +scan. Exits with 125 if too few servers answer.";
@@ -385,7 +387,10 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             match (json, status) {
                 (true, status) => print(state_as_json(&state, status.as_ref())),
                 (false, Some(status)) => print(format_args!("{status}\nlock: {state:#}")),
-                (false, None) => print(format_args!("{state:#}")),
+                (false, None) => {
+                    print(format_args!("{state:#}"));
+                    gate::Gate::find(&redlock, name.as_bytes()).await.into_iter().for_each(print);
+                }
             }
             Ok(ExitCode::SUCCESS)
         }

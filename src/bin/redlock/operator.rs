@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use redlock_quorum::Redlock;
 
 use crate::CommandError;
+use crate::gate::Gate;
 use crate::jobs::job_of;
 use crate::messages::{print, printable};
 
@@ -27,7 +28,9 @@ pub(crate) async fn release(redlock: &Redlock, name: &OsStr, yes: bool) -> Resul
     if is_locked || !is_done {
         print(format_args!("{shown}: {found}"));
     }
-    if !is_locked && !is_done {
+    let gate = Gate::find(redlock, name.as_bytes()).await;
+    gate.iter().for_each(|gate| print(format_args!("{shown}: {gate}")));
+    if !is_locked && !is_done && gate.is_none() {
         return Ok(ExitCode::SUCCESS);
     }
     let mut warning = String::new();
@@ -43,6 +46,10 @@ pub(crate) async fn release(redlock: &Redlock, name: &OsStr, yes: bool) -> Resul
     if is_locked {
         mutex.force_release().await?;
         print(format_args!("the lock {shown} is deleted"));
+    }
+    if let Some(gate) = gate {
+        gate.lock.force_release().await?;
+        print(format_args!("the next waiter for {shown} has its turn"));
     }
     if let Some(job) = job.filter(|_| is_done) {
         job.forget().await?;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use redlock_quorum::{Redlock, Semaphore};
 use serde_json::{Value, json};
 
+use crate::gate::Gate;
 use crate::messages::{print, printable, warn};
 use crate::{CommandError, state_as_json};
 
@@ -14,8 +15,10 @@ pub(crate) async fn explain(redlock: &Redlock, name: &str, at_most: Option<usize
         None => redlock.mutex(name).inspect().await.map(|state| vec![state]),
         Some(permits) => redlock.semaphore(name, permits).inspect().await,
     };
+    let gate = if at_most.is_none() { Gate::find(redlock, name.as_bytes()).await } else { None };
     let name = printable(name);
     states.unwrap_or_default().iter().for_each(|state| warn(format_args!("{name}: {state}")));
+    gate.iter().for_each(|gate| warn(format_args!("{name}: {gate}")));
 }
 
 pub(crate) async fn status(

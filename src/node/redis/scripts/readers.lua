@@ -14,7 +14,7 @@
 local READERS = '00000000000000000000000000000000:readers'
 local lock, readers, action, reader = KEYS[1], KEYS[2], ARGV[1], ARGV[2]
 
--- For the commands that a mutex does not need. Before Redis 7.2, the error does not name the missing permission.
+-- Before Redis 7.2, the error does not name the missing permission.
 local function call(name, ...)
   local reply = redis.pcall(name, ...)
   if type(reply) ~= 'table' or not reply.err then
@@ -47,8 +47,9 @@ end
 local time = call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 
+-- Like DEL. A user without this permission must fail before a reader is added.
 if not value then
-  redis.call('DEL', readers)
+  call('PEXPIRE', readers, 0)
 end
 
 -- ZREM also runs if no reader has expired, so that a user who could not release the lock does not get it.
@@ -73,8 +74,8 @@ end
 local latest = tonumber(call('ZRANGE', readers, -1, -1, 'WITHSCORES')[2])
 
 if latest then
+  call('PEXPIRE', readers, integer(latest - now + 1))
   redis.call('SET', lock, READERS, 'PXAT', integer(latest))
-  redis.call('PEXPIRE', readers, integer(latest - now + 1))
   return result
 end
 

@@ -1,0 +1,32 @@
+//! The gate of a reader-writer lock. Its holder blocks the others, even if the lock itself is free.
+
+use std::fmt;
+
+use redlock_quorum::{Inspection, Mutex, Redlock};
+
+use crate::messages::printable;
+
+pub(crate) struct Gate {
+    pub(crate) lock: Mutex,
+    state: Inspection,
+}
+
+impl Gate {
+    /// Returns `None` unless a reader or a writer has the gate of this lock.
+    pub(crate) async fn find(redlock: &Redlock, name: &[u8]) -> Option<Gate> {
+        let lock = redlock.mutex([b"rwlock:", name].concat());
+        let state = lock.inspect().await.ok()?;
+        matches!(state.metadata(), Some("read" | "write")).then_some(Gate { lock, state })
+    }
+}
+
+impl fmt::Display for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let side = if self.state.metadata() == Some("read") { "reader" } else { "writer" };
+        write!(
+            f,
+            "the {side} {} has its turn, and others wait for it",
+            printable(self.state.holder().unwrap_or_default())
+        )
+    }
+}
