@@ -222,9 +222,9 @@ impl Caller<'_> {
         match (&result, current.take()) {
             (None, Some(hold)) => hold.end(),
             (Some(Ok(true)), Some(hold)) => ledger.succeed(call, &hold),
-            // A new namespace also lets fenced locks wait.
-            (Some(Err(RunError::Acquire(error @ AcquireError::NotReady { .. }))), _)
-                if kind != Kind::Fenced =>
+            // A new namespace also lets fenced locks wait. And a command from before a client's first connect is no vote, but the next one is.
+            (Some(Err(RunError::Acquire(error @ AcquireError::NotReady { ready_in, .. }))), _)
+                if kind != Kind::Fenced && *ready_in > ms(1) =>
             {
                 assert!(ledger.restarted(Duration::ZERO, false) > 0, "no node has restarted: {error}");
             }
