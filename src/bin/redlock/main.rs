@@ -320,11 +320,20 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             if program.verbose {
                 permits::explain(&redlock, name, kind.at_most).await;
             }
+            let has_started = Cell::new(false);
             let work = |lock: LockHandle| {
+                has_started.set(true);
                 let token = lock.fencing_token().map(|token| token.as_u64().to_string());
                 program.run_locked(&redlock, lock, Variables { name: name.clone(), slot: None, token })
             };
             let run = run_with_lock(kind.lock(&redlock, name), limit.left(), work);
+            let run = async {
+                if kind.read || kind.write {
+                    gate::release_on_signal(&redlock, &has_started, run).await
+                } else {
+                    run.await
+                }
+            };
             match explain(&redlock, program, run).await {
                 Ok(Some(ended)) => Ok(ended.exit_code()),
                 Ok(None) | Err(RunError::Acquire(AcquireError::Held(_))) => {
