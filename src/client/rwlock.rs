@@ -7,7 +7,8 @@
 //! * **A reader** tries the lock once. If that fails, it waits in a local queue of readers. The first one there takes the gate, then the
 //!   lock, and releases the gate. This *admits* all that wait in the queue by then, so a backlog needs only one turn.
 //!
-//! A mutex does not use the gate. If one is in the way, the first reader waits for the lock like another mutex, and then shares it.
+//! A mutex does not use the gate. If one has the lock, the first reader waits like another mutex, and then shares the lock. If one waits
+//! for other readers, the first reader polls: in the wait list, it would keep out all readers even after that mutex has gone.
 //!
 //! Losing the gate ends no hold.
 
@@ -23,7 +24,7 @@ use crate::clock::sleep_until;
 use crate::error::AcquireError;
 use crate::protocol::claim::retry::{AcquireDeadline, LONGEST_SLEEP};
 use crate::protocol::event::FailureReason;
-use crate::protocol::readers::{READER_AT_GATE, READERS, WRITER_AT_GATE};
+use crate::protocol::readers::{READER_AT_GATE, READERS, READERS_AS_HOLDER, WRITER_AT_GATE};
 use crate::protocol::settings::{LockConfig, Renewal};
 use crate::protocol::wire::{Signature, Usage};
 
@@ -80,8 +81,12 @@ impl LockRequest {
             };
             let Some(admission) = position.inherit::<Admission>().filter(|admission| number < admission.0)
             else {
-                let _gate = self.take_gate(lock, &mut deadline).await?;
-                let Some(hold) = self.read_with_gate(lock, deadline).await? else { break };
+                let is_late = self.now() + lock.config.node_timeout > deadline.ends_at();
+                let hold = match self.read_with_gate(lock, &mut deadline).await {
+                    // An attempt that the deadline has interrupted shows less than the first one.
+                    Err(AcquireError::NoQuorum(_)) if is_late => break,
+                    result => result?,
+                };
                 position.leave_for_next(Box::new(Admission(claims.next_number())));
                 return Ok(hold);
             };
@@ -94,19 +99,25 @@ impl LockRequest {
         Err(self.local_cause(lock).unwrap_or(denial))
     }
 
-    /// Returns `None` if the deadline has interrupted a try.
     async fn read_with_gate(
         &self,
         lock: &CheckedLock,
-        deadline: AcquireDeadline,
-    ) -> Result<Option<Hold>, AcquireError> {
-        let mut reader = lock.clone();
+        deadline: &mut AcquireDeadline,
+    ) -> Result<Hold, AcquireError> {
+        let _gate = self.take_gate(lock, deadline).await?;
+        let (deadline, mut reader, mut last_denial) = (*deadline, lock.clone(), None);
         loop {
-            if let Break(hold) = self.try_to_read(&reader, deadline).await? {
-                return Ok(Some(hold));
-            }
-            if self.now() >= deadline.ends_at() {
-                return Ok(None);
+            let denial = match self.try_to_read(&reader, deadline).await? {
+                Break(hold) => return Ok(hold),
+                Continue(denial) if self.now() >= deadline.ends_at() => {
+                    return Err(last_denial.unwrap_or(denial));
+                }
+                Continue(denial) => last_denial.insert(denial),
+            };
+            if matches!(denial, AcquireError::Held(held) if held.holder() == Some(READERS_AS_HOLDER)) {
+                let until = deadline.ends_at().min(self.now() + LONGEST_SLEEP / 4);
+                sleep_until(&*self.client.context.clock, until).await;
+                continue;
             }
             let mutex = CheckedLock { key: lock.key.with(Usage::Exclusive), ..self.gate(lock) };
             // The next try follows the release or the `LeaveWaitList` on each connection, so it is ahead of a notified waiter.
@@ -118,7 +129,7 @@ impl LockRequest {
         }
     }
 
-    /// A reader that waits like a mutex keeps out all others. So it must stop if the mutex before it has given up.
+    /// A reader that waits like a mutex keeps out all others. So it must stop if other readers have got the lock.
     async fn wait_until_no_writer_is_seen(&self, lock: &CheckedLock) {
         loop {
             sleep_until(&*self.client.context.clock, self.now() + LONGEST_SLEEP).await;

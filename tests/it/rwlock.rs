@@ -154,6 +154,30 @@ async fn mutex_that_gives_up_lets_readers_in() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn paused_mutex_keeps_out_readers_only_until_its_wait_list_expires() {
+    let nodes = MemoryNodes::new(3);
+    let lock = nodes.redlock().rwlock("a");
+    let _first = lock.read().await.expect("free");
+    let mut mutex = Box::pin(nodes.redlock().mutex("a").acquire());
+    tokio::time::timeout(AT_ONCE, &mut mutex).await.expect_err("it waits");
+    assert!(!is_free(lock.read()).await);
+    drop(lock.read().acquire_timeout(Duration::from_secs(4)).await.expect("the list has expired"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_that_time_out_one_after_the_other_report_the_holder() {
+    let nodes = MemoryNodes::new(1);
+    nodes.delay(0, AT_ONCE);
+    let _holder = nodes.redlock().mutex("a").await.expect("free");
+    let reader = nodes.redlock().rwlock("a").read();
+    let calls =
+        (0..20).map(|number| reader.clone().acquire_timeout(TTL + AT_ONCE / 4 * number * number).acquire());
+    for result in join_all(calls).await {
+        assert!(matches!(result, Err(AcquireError::Held(_))), "{result:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn caller_behind_a_waiting_local_caller_names_the_holder() {
     let nodes = MemoryNodes::new(3);
     let _holder = nodes.redlock().mutex("a").metadata("import").await.expect("free");
@@ -410,5 +434,28 @@ async fn command_shows_and_releases_the_gate_but_no_mutex_with_its_name() {
             assert_eq!(text.contains("the writer anna has its turn"), is_gate, "{arguments}: {text}");
         }
         assert_eq!(cluster.servers[0].type_in::<bool>("EXISTS redlock:rwlock:a").await, !is_gate);
+    }
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn interrupted_command_releases_the_gate() {
+    use std::os::unix::process::ExitStatusExt;
+
+    use rustix::process::{Pid, Signal, kill_process};
+
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let _holder = cluster.redlock().await.mutex("a").await.expect("free");
+    for side in ["--read", "--write"] {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+        command.args(["run", "a", side, "--", "true"]).kill_on_drop(true);
+        command.env("REDLOCK_NODES", server.address()).env("REDLOCK_NODE_TIMEOUT", "2s");
+        let mut child = command.spawn().expect("started");
+        until("it has the gate", async || server.type_in("EXISTS redlock:rwlock:a").await).await;
+        let process = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
+        kill_process(process, Signal::TERM).expect("it runs");
+        assert_eq!(promptly(child.wait()).await.expect("ended").signal(), Some(Signal::TERM.as_raw()));
+        assert!(!server.type_in::<bool>("EXISTS redlock:rwlock:a").await, "{side}");
     }
 }
