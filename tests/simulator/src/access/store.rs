@@ -22,7 +22,8 @@ impl Store {
         self.keys(now).flat_map(move |(key, value)| {
             let readers = self.readers.get(key).filter(|_| value.as_bytes() == READERS);
             let own = readers.is_none().then_some(value);
-            let readers = readers.into_iter().flat_map(move |readers| readers.values(self.precision.read(now)));
+            let readers =
+                readers.into_iter().flat_map(move |readers| readers.values(self.precision.read(now)));
             own.into_iter().chain(readers).map(move |value| (key, value))
         })
     }
