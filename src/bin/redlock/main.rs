@@ -240,7 +240,8 @@ When it ends, the processes that it has started are killed. Daemons continue.";
 
 const LIST_HELP: &str = "\
 'redlock status NAME' shows the details of a lock, and 'redlock release NAME' deletes it.
-rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A release of NAME deletes both.
+rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A release of NAME deletes both;
+one of rwlock:NAME only lets the next waiter go on.
 A lock with 'no majority seen' can still be held: its other keys may be on a server that is down.
 The list is not a snapshot. It can miss a lock that begins or ends meanwhile.
 The Redis user needs the ACL permission +scan. Exits with 125 if too few servers answer.";
