@@ -285,7 +285,7 @@ fn trace() -> impl Strategy<Value = Vec<TraceStep>> {
     let step = prop_oneof![2 => wait, 5 => act().prop_map(TraceStep::Act)].prop_map(|step| vec![step]);
     let parts = prop_oneof![
         30 => step, 1 => hand_over(), 1 => marker_recovery(), 2 => releases_at_once(), 2 => writes_at_once(),
-        3 => readers()
+        1 => proposals_at_once(), 3 => readers()
     ];
     vec(parts, 1..40).prop_map(|parts| parts.concat())
 }
@@ -369,6 +369,25 @@ fn writes_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
         }
         steps.push(TraceStep::Act(Act::AskAtOnce { in_full, commands }));
         steps
+    })
+}
+
+/// Two free locks of one namespace are proposed at once, to a server that can vote. Random single steps rarely do this.
+fn proposals_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
+    let of = (our_value(), ttl(), nonce(), fence(), shared_config(), any::<bool>());
+    of.prop_map(|(value, ttl, nonce, floor, shared_config, in_full)| {
+        let ([_, key, other], next_nonce) = (keys(), Nonce(nonce.0.wrapping_add(1)));
+        let prepare = [
+            Command::CheckMarker { key: key.clone(), nonce, shared_config, intent: Intent::Overrule },
+            Command::AllowVoting { key: key.clone(), nonce, next_nonce, floor, shared_config },
+            Command::Remove { key: key.clone() },
+            Command::Remove { key: other.clone() },
+        ];
+        let propose =
+            |key| Command::Propose { key, value: value.clone(), ttl, fence: floor.next(), shared_config };
+        let at_once = Act::AskAtOnce { in_full, commands: vec![propose(key), propose(other)] };
+        let acts = prepare.into_iter().map(|command| Act::Ask { in_full, command });
+        acts.chain([at_once]).map(TraceStep::Act).collect()
     })
 }
 
