@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 
 use redis::Value as Wire;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::yield_now;
 use tokio::time::Instant as Timer;
 
 /// A byte stream: TCP, a Unix socket or TLS.
@@ -19,7 +20,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
     fn linger(&self);
 }
 
-/// The normal size of the read buffer. Enough for the replies to about a thousand commands.
+/// The normal size of the read buffer, and the limit of one read. Enough for the replies to about a thousand commands.
 const ROOM: usize = 8 * 1024;
 
 /// After a large write, the write buffer keeps at most this capacity.
@@ -30,6 +31,11 @@ const MOST_KEPT: usize = 1024 * 1024;
 const MOST_MESSAGES: usize = 1024 * 1024;
 
 const TOO_MANY_MESSAGES: BadReply = BadReply("sent more than 1 MiB of messages without a reply");
+
+/// The maximum number of reads for one reply. Even in the smallest usual packets, the longest reply needs about 2000.
+const MOST_PIECES: usize = 10_000;
+
+const TOO_MANY_PIECES: BadReply = BadReply("sent a reply in more than 10000 pieces");
 
 pub(crate) struct Connection {
     stream: Box<dyn Stream>,
@@ -44,6 +50,10 @@ pub(crate) struct Connection {
     incomplete_since: Option<Timer>,
     /// The number of bytes in messages since the last reply.
     messages: usize,
+    /// The number of reads since the last complete reply or message.
+    pieces: usize,
+    /// The number of bytes that were read since the last yield.
+    read_in_a_row: usize,
 }
 
 impl Connection {
@@ -60,6 +70,8 @@ impl Connection {
             reader: Reader::default(),
             incomplete_since: None,
             messages: 0,
+            pieces: 0,
+            read_in_a_row: 0,
         }
     }
 
@@ -89,6 +101,12 @@ impl Connection {
     ///
     /// If the future is dropped, no bytes are lost. The next call continues.
     pub(crate) async fn exchange(&mut self) -> io::Result<()> {
+        // A server that sends without a pause must not keep the thread from timers and from the renewals on other nodes.
+        // Tokio's own limit would allow 128 reads in a row.
+        if self.read_in_a_row >= ROOM {
+            self.read_in_a_row = 0;
+            yield_now().await;
+        }
         poll_fn(|context| self.poll_exchange(context)).await
     }
 
@@ -127,13 +145,16 @@ impl Connection {
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.make_room();
-        let mut room = ReadBuf::new(&mut self.incoming[self.end..]);
+        let limit = self.incoming.len().min(self.end + ROOM);
+        let mut room = ReadBuf::new(&mut self.incoming[self.end..limit]);
         match Pin::new(&mut self.stream).poll_read(context, &mut room) {
             Poll::Ready(Ok(())) if room.filled().is_empty() => {
                 Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
             }
             Poll::Ready(Ok(())) => {
                 self.end += room.filled().len();
+                self.read_in_a_row += room.filled().len();
+                self.pieces += 1;
                 Poll::Ready(Ok(()))
             }
             Poll::Ready(Err(lost)) => Poll::Ready(Err(lost)),
@@ -174,9 +195,9 @@ impl Connection {
             if !unread.is_empty() {
                 self.incomplete_since.get_or_insert_with(Timer::now);
             }
-            return Ok(None);
+            return if self.pieces > MOST_PIECES { Err(TOO_MANY_PIECES) } else { Ok(None) };
         };
-        self.incomplete_since = None;
+        (self.incomplete_since, self.pieces) = (None, 0);
         self.begin += length;
         self.messages = if matches!(reply, Wire::Push { .. }) { self.messages + length } else { 0 };
         if self.messages > MOST_MESSAGES { Err(TOO_MANY_MESSAGES) } else { Ok(Some(reply)) }
@@ -452,6 +473,24 @@ mod tests {
         assert_eq!(refusal_of_endless("+x").await, "sent a reply of more than 1 MiB");
     }
 
+    /// Each read is a system call, so single bytes would keep a core busy for seconds.
+    #[tokio::test]
+    async fn reply_in_too_many_pieces_is_refused() {
+        let (ours, mut theirs) = duplex(1);
+        let mut connection = Connection::over(ours);
+        let reply = |length| format!("+{}\r\n", "x".repeat(length));
+        let replies = reply(9_000).repeat(2) + &reply(11_000);
+        tokio::spawn(async move { theirs.write_all(replies.as_bytes()).await });
+        let mut next = async || loop {
+            match connection.next_reply() {
+                Ok(None) => connection.exchange().await.expect("more to come"),
+                other => return other.map(drop),
+            }
+        };
+        assert_eq!([next().await, next().await], [Ok(()), Ok(())]);
+        assert_eq!(next().await, Err(BadReply("sent a reply in more than 10000 pieces")));
+    }
+
     /// While this process was paused, many locks became free.
     #[tokio::test]
     async fn thousands_of_notifications_at_once_are_read() {
@@ -473,6 +512,28 @@ mod tests {
     async fn endless_messages_without_a_reply_are_refused() {
         let refusal = refusal_of_endless(">2\r\n+invalidate\r\n_\r\n").await;
         assert_eq!(refusal, "sent more than 1 MiB of messages without a reply");
+    }
+
+    /// The long message comes first, because it enlarges the buffer.
+    #[tokio::test]
+    async fn other_tasks_run_while_a_server_sends_without_a_pause() {
+        let (ours, mut theirs) = duplex(2 * MOST_MESSAGES);
+        let mut connection = Connection::over(ours);
+        let long = format!(">2\r\n+message\r\n+{}\r\n", "x".repeat(300_000));
+        let short = ">2\r\n+invalidate\r\n_\r\n";
+        theirs.write_all((long + &short.repeat(10_000) + "+OK\r\n").as_bytes()).await.expect("there is room");
+        let (mut other_task, mut in_a_row) = (tokio::spawn(async {}), 0);
+        loop {
+            if other_task.is_finished() {
+                (other_task, in_a_row) = (tokio::spawn(async {}), 0);
+            }
+            match connection.next_reply().expect("an honest server") {
+                Some(Wire::Okay) => return,
+                Some(_) => in_a_row += 1,
+                None => connection.exchange().await.expect("more to come"),
+            }
+            assert!(in_a_row * short.len() < 3 * ROOM, "{in_a_row} messages in a row");
+        }
     }
 
     #[test]
