@@ -2,15 +2,13 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::time::Duration;
 
 use redlock_quorum::{Inspection, Mutex, Redlock};
 use rustix::process::Signal;
 
 use crate::messages::printable;
-use crate::signals::Signals;
+use crate::signals::{Signals, end_by};
 
 pub(crate) struct Gate {
     pub(crate) lock: Mutex,
@@ -48,7 +46,7 @@ pub(crate) async fn release_on_signal<T>(
         loop {
             let signal = signals.next().await;
             if signal != Signal::CHILD && !has_started.get() {
-                return signal.as_raw();
+                return signal;
             }
         }
     };
@@ -58,7 +56,6 @@ pub(crate) async fn release_on_signal<T>(
         result = run => return result,
     };
     redlock.shutdown(Duration::from_secs(1)).await;
-    // This process handles the signal. A program that replaces it does not.
-    let _ = Command::new("sh").args(["-c", &format!("kill -{signal} $$")]).exec();
-    std::process::exit(128 + signal)
+    end_by(signal);
+    std::process::exit(128 + signal.as_raw())
 }

@@ -1,5 +1,8 @@
 //! The signals that this command passes on to the program.
 
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
 use futures::future::select_all;
 use rustix::process::Signal;
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
@@ -27,6 +30,12 @@ impl Signals {
 /// After this, the signal has no other effect on this process, even if the stream is dropped.
 pub(crate) fn handle(kind: Signal) -> Stream {
     signal(SignalKind::from_raw(kind.as_raw())).expect("a signal that can be handled")
+}
+
+/// Ends this process as if it did not handle the signal. Returns only if `sh` is missing.
+pub(crate) fn end_by(kind: Signal) {
+    // A program that replaces this process does not inherit its handlers.
+    let _ = Command::new("sh").args(["-c", &format!("kill -{} $$", kind.as_raw())]).exec();
 }
 
 /// A bit for each ignored signal. Only known on Linux.

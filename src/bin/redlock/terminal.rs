@@ -4,7 +4,6 @@
 //! script may need it, too. So the program gets it when it asks for it, and the script gets it back at the end.
 
 use std::io::IsTerminal;
-use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,6 +13,7 @@ use rustix::process::{
 };
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
+use crate::signals::end_by;
 use crate::watchdog::this_program;
 
 /// The first argument of the process that takes the terminal back.
@@ -75,8 +75,7 @@ pub(crate) fn interrupt_script(program_had_terminal: bool) {
 /// script.
 pub(crate) fn end_as_interrupted() {
     if IS_INTERRUPTED.load(Ordering::Relaxed) {
-        // This process handles the signal. A program that replaces it does not.
-        let _ = Command::new("sh").args(["-c", "kill -INT $$"]).exec();
+        end_by(Signal::INT);
     }
 }
 
