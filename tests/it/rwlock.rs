@@ -386,13 +386,19 @@ async fn blocking_readers_exclude_writers() {
 }
 
 #[cfg(feature = "cli")]
+fn command(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+    command.args(arguments.split(' ')).kill_on_drop(true);
+    command.env("REDLOCK_NODES", cluster.servers[0].address()).env("REDLOCK_NODE_TIMEOUT", "2s");
+    command
+}
+
+#[cfg(feature = "cli")]
 #[tokio::test]
 async fn command_reads_with_readers_and_writes_alone() {
     let cluster = Cluster::start(1).await;
     let run = async |options: &str| {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
-        command.args(["run", "a"]).args(options.split(' ')).args(["--", "printenv", "REDLOCK_NAME"]);
-        command.env("REDLOCK_NODES", cluster.servers[0].address()).env("REDLOCK_NODE_TIMEOUT", "2s");
+        let mut command = command(&cluster, &format!("run a {options} -- printenv REDLOCK_NAME"));
         let output = promptly(command.output()).await.expect("started");
         (output.status.code().expect("an exit code"), String::from_utf8(output.stderr).expect("UTF-8"))
     };
@@ -419,10 +425,7 @@ async fn command_reads_with_readers_and_writes_alone() {
 async fn command_shows_and_releases_the_gate_but_no_mutex_with_its_name() {
     let cluster = Cluster::start(1).await;
     let redlock = async |arguments: &str| {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
-        command.args(arguments.split(' '));
-        command.env("REDLOCK_NODES", cluster.servers[0].address()).env("REDLOCK_NODE_TIMEOUT", "2s");
-        let output = promptly(command.output()).await.expect("started");
+        let output = promptly(command(&cluster, arguments).output()).await.expect("started");
         String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8")
     };
     let client = cluster.builder().holder("anna").connect().await.expect("reachable");
@@ -448,10 +451,7 @@ async fn interrupted_command_releases_the_gate() {
     let server = &cluster.servers[0];
     let _holder = cluster.redlock().await.mutex("a").await.expect("free");
     for side in ["--read", "--write"] {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
-        command.args(["run", "a", side, "--", "true"]).kill_on_drop(true);
-        command.env("REDLOCK_NODES", server.address()).env("REDLOCK_NODE_TIMEOUT", "2s");
-        let mut child = command.spawn().expect("started");
+        let mut child = command(&cluster, &format!("run a {side} -- true")).spawn().expect("started");
         until("it has the gate", async || server.type_in("EXISTS redlock:rwlock:a").await).await;
         let process = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
         kill_process(process, Signal::TERM).expect("it runs");
