@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use redis::Value as Wire;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -105,6 +105,7 @@ impl Connection {
         // Tokio's own limit would allow 128 reads in a row.
         if self.read_in_a_row >= ROOM {
             self.read_in_a_row = 0;
+            self.send_what_can_be_sent(&mut Context::from_waker(Waker::noop()));
             yield_now().await;
         }
         poll_fn(|context| self.poll_exchange(context)).await
@@ -375,7 +376,6 @@ pub(crate) fn field(hello: &Wire, name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::task::Waker;
     use std::time::{Duration, Instant};
 
     use futures::FutureExt;
@@ -534,6 +534,19 @@ mod tests {
             }
             assert!(in_a_row * short.len() < 3 * ROOM, "{in_a_row} messages in a row");
         }
+    }
+
+    /// The time for the reply already runs.
+    #[tokio::test]
+    async fn commands_are_sent_before_other_tasks_run() {
+        let (ours, mut theirs) = duplex(2 * ROOM);
+        let mut connection = Connection::over(ours);
+        theirs.write_all(":1\r\n".repeat(ROOM / 2).as_bytes()).await.expect("there is room");
+        connection.exchange().await.expect("the other end is there");
+        while connection.next_reply().expect("replies").is_some() {}
+        connection.outgoing().extend(b"more");
+        assert!(connection.exchange().now_or_never().is_none());
+        assert!(!connection.is_behind());
     }
 
     #[test]
