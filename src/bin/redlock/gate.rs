@@ -29,7 +29,7 @@ impl fmt::Display for Gate {
         let side = if self.state.metadata() == Some("read") { "reader" } else { "writer" };
         write!(
             f,
-            "the {side} {} has its turn, and others wait for it",
+            "the {side} {} has its turn, so no other reader or writer can enter",
             printable(self.state.holder().unwrap_or_default())
         )
     }

@@ -49,7 +49,7 @@ pub(crate) async fn release(redlock: &Redlock, name: &OsStr, yes: bool) -> Resul
     }
     if let Some(gate) = gate {
         gate.lock.force_release().await?;
-        print(format_args!("the next waiter for {shown} has its turn"));
+        print(format_args!("the turn for {shown} is free"));
     }
     if let Some(job) = job.filter(|_| is_done) {
         job.forget().await?;
