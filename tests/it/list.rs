@@ -240,7 +240,9 @@ async fn blocking_client_lists_locks() {
 #[cfg(feature = "cli")]
 #[tokio::test]
 async fn command_shows_names_that_a_shell_can_pass_to_release() {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await;
+    // The command waits only until a majority can vote. A third new server would be in some lists, and not in others.
+    cluster.servers[0].kill();
     let shell = async |line: &str| {
         let mut command = tokio::process::Command::new("bash");
         command.arg("-c").arg(format!("\"$0\" {line}")).arg(env!("CARGO_BIN_EXE_redlock"));
@@ -250,7 +252,7 @@ async fn command_shows_names_that_a_shell_can_pass_to_release() {
         (output.status.code(), out, error)
     };
     let value = format!("{:032}:web\u{1b}[2J", 1);
-    for server in &cluster.servers {
+    for server in cluster.running() {
         for name in [&b"a/1"[..], b"b 'c'", b"d\x1b\n\xff'\\"] {
             server.ask::<()>(redis::cmd("SET").arg([b"redlock:", name].concat()).arg(&value)).await;
         }
@@ -258,9 +260,9 @@ async fn command_shows_names_that_a_shell_can_pass_to_release() {
     cluster.take([2], "redlock:e").await;
     until("new servers can vote", async || shell("list").await.0 == Some(0)).await;
     let table = r"NAME                  HOLDER             NODES   EXPIRES IN
-a/1                   web\u{1b}[2J       3 of 3  never
-'b '\''c'\'''         web\u{1b}[2J       3 of 3  never
-$'d\x1b\x0a\xff\'\\'  web\u{1b}[2J       3 of 3  never
+a/1                   web\u{1b}[2J       2 of 3  never
+'b '\''c'\'''         web\u{1b}[2J       2 of 3  never
+$'d\x1b\x0a\xff\'\\'  web\u{1b}[2J       2 of 3  never
 e                     (another library)  1 of 3  never  (no majority seen)
 ";
     assert_eq!(shell("list").await.1, table);
@@ -271,7 +273,7 @@ e                     (another library)  1 of 3  never  (no majority seen)
     let json: serde_json::Value = serde_json::from_str(&shell("list d --json").await.1).expect("JSON");
     let expected = serde_json::json!({
         "name": "d\u{1b}\n\u{fffd}'\\", "name_hex": "641b0aff275c", "is_locked": true, "holder": "web\u{1b}[2J",
-        "metadata": null, "nodes": 3, "expires_in_ms": null,
+        "metadata": null, "nodes": 2, "expires_in_ms": null,
     });
     assert_eq!(json, serde_json::json!({ "is_complete": true, "locks": [expected] }));
 
@@ -280,8 +282,7 @@ e                     (another library)  1 of 3  never  (no majority seen)
         assert_eq!(shell(&format!("release --yes {name}")).await.0, Some(0), "{name}");
     }
     assert_eq!(cluster.keys().await, []);
-    join_all(cluster.servers[1..].iter().map(|server| server.type_in::<()>("ACL SETUSER default -scan")))
-        .await;
+    cluster.servers[1].type_in::<()>("ACL SETUSER default -scan").await;
     let (code, out, error) = shell("list").await;
     assert!(code == Some(125) && out.is_empty() && error.contains("+scan"), "{out} {error}");
 }
