@@ -132,9 +132,11 @@ impl RedisCluster {
         }
     }
 
+    /// With a long node timeout, a member pings only one other member per second. So news spreads slowly in a large cluster.
     async fn each_knows(&self, what: &str, is_known: impl Fn(&str) -> bool) {
         for member in self.members() {
-            until(what, async || is_known(&member.type_in::<String>("CLUSTER NODES").await)).await;
+            let knows = async || is_known(&member.type_in::<String>("CLUSTER NODES").await);
+            until_within(PROMPT * 4, what, knows).await;
         }
     }
 
