@@ -282,7 +282,7 @@ impl ActiveClaim {
             position.end_series();
         }
         if phase == Phase::Over || has_expired {
-            state.pass_turn(wake_at == Instant::NEVER);
+            state.pass_turn(has_expired || wake_at == Instant::NEVER);
         }
         let watcher = || -> Weak<dyn Watcher> { Arc::<ActiveClaim>::downgrade(self) };
         let starts_watching =
