@@ -159,9 +159,10 @@ impl RedlockBuilder {
     }
 
     /// How early the [loss](crate::Guard::lost) of a lock is reported, before the lock expires. The holder must stop within this time, so it must be longer
-    /// than your longest request to a database or service. Keys that are already gone, for example after `force_release`, give no time to stop.
+    /// than your longest request to a database or service. Keys that are deleted, for example by `force_release`, give no time to stop.
     ///
-    /// By default about a tenth of the ttl: 1 s. Locks with [`hold_at_most`](crate::Mutex::hold_at_most) or another [`Renewal`] than the default have 5 ms.
+    /// By default about a tenth of the ttl: 1 s. The default is 5 ms at the end of [`hold_at_most`](crate::Mutex::hold_at_most), and with
+    /// another [`Renewal`] than the default.
     pub fn margin(mut self, margin: Duration) -> Self {
         self.config.options.margin = Some(margin);
         self

@@ -67,6 +67,9 @@ macro_rules! setters {
 
             /// Ends the lock after this time, even if its holder still renews it. Protects against a holder that hangs. Unlimited by default:
             /// the library only logs one warning when a lock has been held for ten minutes.
+            ///
+            /// The limit is reported only 5 ms before the lock ends, unless you set a [`margin`](crate::RedlockBuilder::margin). An
+            /// earlier loss has the usual margin.
             pub fn hold_at_most(self, bound: Duration) -> Self {
                 self.edit(|request| request.options_mut().hold_at_most = bound)
             }

@@ -77,8 +77,9 @@ pub(crate) struct ActiveClaim {
     queued_events: EventQueue,
     state: Mutex<ActiveClaimState>,
     /// Copies of the claim's state that can be read without locking `state`. Only written while `state` is locked.
-    /// Both times are in nanoseconds. `valid_until` is 0 if the lock is not held.
+    /// The times are in nanoseconds. `valid_until` and `lost_at` are 0 if the lock is not held.
     valid_until: AtomicU64,
+    lost_at: AtomicU64,
     wake_at: AtomicU64,
     /// The lock was lost or released, or the claim was abandoned.
     ended: AtomicBool,
@@ -134,6 +135,7 @@ impl ActiveClaim {
             reconnects,
             queued_events: EventQueue::default(),
             valid_until: AtomicU64::new(0),
+            lost_at: AtomicU64::new(0),
             wake_at: AtomicU64::new(0),
             ended: AtomicBool::new(false),
             revoked: AtomicBool::new(false),
@@ -209,7 +211,7 @@ impl ActiveClaim {
         // Shorten the validity before sending: after a release is sent, another client can acquire the lock.
         let valid_until = state.claim.valid_until().map_or(0, Instant::as_nanos);
         if valid_until < self.valid_until.load(Ordering::Relaxed) {
-            self.valid_until.store(valid_until, Ordering::Release);
+            self.publish_validity(&state.claim);
         }
         for action in actions.extract_if(.., |action| matches!(action, Action::Send { .. })) {
             let Action::Send { node, round, command } = action else { continue };
@@ -268,7 +270,7 @@ impl ActiveClaim {
     fn publish(self: &Arc<Self>, state: &mut ActiveClaimState, now: Instant) -> bool {
         let (phase, wake_at) = (state.claim.phase(), state.claim.wake_at());
         let valid_until = state.claim.valid_until();
-        self.valid_until.store(valid_until.map_or(0, Instant::as_nanos), Ordering::Release);
+        self.publish_validity(&state.claim);
         let before = self.wake_at.load(Ordering::Relaxed);
         self.wake_at.store(wake_at.as_nanos(), Ordering::Release);
         if phase > Phase::Claiming && std::mem::take(&mut state.is_on_wait_lists) {
@@ -306,6 +308,11 @@ impl ActiveClaim {
             self.ended.store(true, Ordering::Release);
         }
         just_ended || wake_at.as_nanos() < before
+    }
+
+    fn publish_validity(&self, claim: &Claim) {
+        self.lost_at.store(claim.lost_at().map_or(0, Instant::as_nanos), Ordering::Release);
+        self.valid_until.store(claim.valid_until().map_or(0, Instant::as_nanos), Ordering::Release);
     }
 
     pub(crate) fn is_revoked(&self) -> bool {
@@ -373,7 +380,7 @@ impl ActiveClaim {
 
     /// When the loss is reported, unless the lock is renewed first.
     pub(crate) fn lost_at(&self) -> Instant {
-        self.valid_until() - self.config.margin
+        Instant::from_nanos(self.lost_at.load(Ordering::Acquire))
     }
 
     /// Returns whether [`lost`](Self::lost) would complete now.

@@ -21,11 +21,6 @@ impl Claim {
         self.key.is_shared()
     }
 
-    /// When a held lock is reported as lost, if no renewal succeeds before.
-    pub fn lost_at(&self) -> Option<Instant> {
-        Some(self.valid_until()? - self.config.margin)
-    }
-
     /// The kind of lock. For a fenced lock, it contains the fencing tokens that this claim has seen. The next claim of the client
     /// needs them.
     pub fn kind(&self) -> &LockKind {
