@@ -28,8 +28,8 @@ pub(crate) async fn work(
             permit => permit?,
         };
         let mut owned = BTreeMap::<usize, FencedGuard>::new();
-        while permit.is_valid() && !permit.is_shutting_down() {
-            owned.retain(|_, guard| guard.is_valid());
+        while !permit.is_lost() && !permit.is_shutting_down() {
+            owned.retain(|_, guard| !guard.is_lost());
             // Between rounds, no partition is in use, so it is safe to give one up.
             let share = share(&workers, &permit).await.unwrap_or(owned.len());
             while owned.len() > share {

@@ -308,6 +308,18 @@ pub enum RunError {
     Lost,
 }
 
+/// The lock or the leadership was lost during the work of [`run_until_lost`](crate::Guard::run_until_lost), as with [`RunError::Lost`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("{}", RunError::Lost)]
+#[non_exhaustive]
+pub struct LostError;
+
+impl From<LostError> for RunError {
+    fn from(_: LostError) -> Self {
+        RunError::Lost
+    }
+}
+
 /// Why a leader's text was not [published](crate::LeaderHandle::proclaim).
 #[derive(Error)]
 #[non_exhaustive]

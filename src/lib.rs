@@ -19,7 +19,7 @@
 //! | lock several resources together, without deadlocks | [`Redlock::mutex_all`] |
 //! | let many clients read, or one write | [`Redlock::rwlock`] |
 //! | run at most N jobs at a time, over all machines | [`Redlock::semaphore`] |
-//! | run code under a lock, and stop it if the lock is lost | [`Mutex::run`] |
+//! | run code under a lock, and stop it if the lock is lost | [`Mutex::run`], [`Guard::run_until_lost`] |
 //! | let your database reject a client that lost its lock | [`Redlock::fenced_mutex`] |
 //! | run a scheduled job once, on one of several machines | [`Redlock::once`] |
 //! | elect one leader among several processes | [`Redlock::election`] |
@@ -42,7 +42,7 @@
 //! A client that was paused can continue after its lock has expired. If that would do harm, use [fencing tokens](FencedMutex).
 //!
 //! A server that restarted may have lost a lock. Clients ignore its votes for `max_ttl`, 10 s by default. If all servers are new, the first lock
-//! waits for up to 2 s: see [`RestartProtection`].
+//! waits for up to 2 s, or for `max_ttl` in a Redis Cluster: see [`RestartProtection`].
 #![forbid(unsafe_code)]
 
 // First, because the other modules use its macros.
@@ -99,8 +99,8 @@ pub use api::once::{JobResult, JobStatus, Once, OnceJob, Skipped};
 pub use api::redlock::Redlock;
 pub use config::node::{NodeConfig, Nodes};
 pub use error::{
-    AcquireError, BootstrapError, ConnectError, ExtendError, Held, InspectError, ProclaimError, ReleaseError,
-    RunError, SettingsError, ValidityError,
+    AcquireError, BootstrapError, ConnectError, ExtendError, Held, InspectError, LostError, ProclaimError,
+    ReleaseError, RunError, SettingsError, ValidityError,
 };
 pub use protocol::fencing::recovery::FencingAfterDataLoss;
 pub use protocol::fencing::token::FencingToken;

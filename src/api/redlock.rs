@@ -283,7 +283,7 @@ impl Redlock {
     /// Holders and leaders get the step-down signal, [`shutting_down`](crate::Guard::shutting_down), and their locks are still renewed.
     ///
     /// Waits until all guards are dropped, at most for `timeout`. Then it stops renewing the remaining locks, and returns their keys. For their
-    /// holders, `lost()` completes and `is_valid()` becomes `false`.
+    /// holders, the locks are [lost](crate::Guard::is_lost).
     ///
     /// These holders still need time to stop. So other clients get such a lock only when its validity ends, after at most one ttl, or when
     /// the holder drops its own guard. For a quick hand-over, end your work at the step-down signal.

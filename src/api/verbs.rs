@@ -117,7 +117,7 @@ macro_rules! verbs {
             /// # Cancel safety
             ///
             /// If the future is dropped, the work is dropped and the lock is released. Tasks and threads that the work has spawned continue
-            /// without the lock.
+            /// without the lock, unless they use [`run_until_lost`](LockHandle::run_until_lost).
             ///
             #[doc = example!($example)]
             #[doc = concat!("let total = lock.run(async |_lock", $(", _", stringify!($token),)? "| charge().await).await?;")]

@@ -9,6 +9,7 @@ mod reports;
 mod semaphore_cost;
 #[path = "../harness/size.rs"]
 mod size;
+mod stopping;
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

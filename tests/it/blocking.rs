@@ -71,7 +71,7 @@ fn run_reports_a_lock_that_was_lost_during_the_work() {
     assert_eq!(second.expect("a majority").expect("free"), None);
     let lost = mutex.run(|guard| {
         mutex.force_release().expect("a majority");
-        while guard.is_valid() {
+        while !guard.is_lost() {
             thread::yield_now();
         }
     });
@@ -85,7 +85,7 @@ fn result_of_work_is_kept_if_the_lock_was_lost() {
     let (mutex, fenced, set) = (redlock.mutex("a"), redlock.fenced_mutex("b"), redlock.mutex_all(["c", "d"]));
     let lose = |guard: &Guard, payment: u32| {
         ["a", "b", "c"].iter().for_each(|lock| _ = redlock.mutex(lock).force_release().expect("a majority"));
-        while guard.is_valid() {
+        while !guard.is_lost() {
             thread::yield_now();
         }
         payment

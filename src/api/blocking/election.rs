@@ -166,6 +166,11 @@ impl Leadership {
         self.handle.is_leader()
     }
 
+    /// The opposite of [`is_leader`](Leadership::is_leader).
+    pub fn is_lost(&self) -> bool {
+        self.handle.is_lost()
+    }
+
     /// The time until the leadership is lost, if it is not renewed. Does not ask the nodes.
     pub fn remaining(&self) -> Duration {
         self.handle.remaining()

@@ -61,12 +61,17 @@ impl Guard {
         self.held().metadata()
     }
 
-    /// Returns `false` if the lock is lost. Then stop the work.
+    /// Returns whether the work must stop. Check it before each step: see [`Guard::is_lost`](crate::Guard::is_lost).
+    pub fn is_lost(&self) -> bool {
+        self.held().is_lost()
+    }
+
+    /// Returns `false` once the lock has expired. That is too late to stop: see [`Guard::is_valid`](crate::Guard::is_valid).
     pub fn is_valid(&self) -> bool {
         self.held().is_valid()
     }
 
-    /// Returns the time until the lock expires if no renewal succeeds. Zero if it is lost.
+    /// Returns the time until the lock expires if no renewal succeeds. Zero if it is no longer valid.
     pub fn remaining(&self) -> Duration {
         self.held().remaining()
     }

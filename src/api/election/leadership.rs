@@ -11,7 +11,7 @@ use crate::api::election::status::CandidateState;
 use crate::api::lock::guard::Guard;
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::run::HoldEnd;
-use crate::error::{AcquireError, ProclaimError, ReleaseError, SettingsError};
+use crate::error::{AcquireError, LostError, ProclaimError, ReleaseError, SettingsError};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::leading::LONGEST_PROCLAMATION;
 use crate::protocol::wire::Answer;
@@ -74,7 +74,7 @@ impl Leadership {
 
     /// Runs `lead` and resigns. Cancels it and returns `None` if the leadership is lost first.
     pub(super) async fn until_lost<F: Future>(
-        mut self,
+        self,
         lead: impl FnOnce(LeaderHandle) -> F,
     ) -> Option<(HoldEnd, F::Output)> {
         let leader = self.handle();
@@ -125,12 +125,34 @@ impl LeaderHandle {
         self.lock.is_valid()
     }
 
+    /// Returns whether the work as leader must stop: the opposite of [`is_leader`](LeaderHandle::is_leader).
+    pub fn is_lost(&self) -> bool {
+        self.lock.is_lost()
+    }
+
+    /// Runs `work` until the leadership is lost or resigned, like [`Guard::run_until_lost`]. After a loss, the next leader starts when the
+    /// lease ends, unless you call [`resign`](Leadership::resign). Wrap each task that you spawn as leader in this call.
+    ///
+    /// # Errors
+    ///
+    /// If `work` was stopped, or this process no longer led at its end.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the work is dropped. This process still leads.
+    pub fn run_until_lost<F: Future>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<F::Output, LostError>> + use<F> {
+        self.lock.run_until_lost(work)
+    }
+
     /// The time until the leadership is lost, if it is not renewed. Does not ask the nodes.
     pub fn remaining(&self) -> Duration {
         self.lock.remaining()
     }
 
-    /// Waits until the leadership is lost or resigned. Then stop your work as leader: another candidate is elected when the lease ends.
+    /// Waits until the leadership is lost or resigned. To stop your work then, use [`run_until_lost`](LeaderHandle::run_until_lost).
     ///
     /// # Cancel safety
     ///

@@ -148,7 +148,8 @@ impl Election {
     /// leadership was lost at the last moment: [`run_to_end`](Election::run_to_end) reports that.
     ///
     /// If the leadership is lost, `lead` is stopped at its next `.await`, and the process waits to be elected again. The next leader
-    /// starts when the lease ends. Tasks that `lead` has spawned are not stopped, unless they are in a [`JoinSet`](tokio::task::JoinSet).
+    /// starts when the lease ends. Wrap each task that `lead` spawns in [`run_until_lost`](LeaderHandle::run_until_lost): a
+    /// [`JoinSet`](tokio::task::JoinSet) alone lets it take one more step.
     /// Code in `lead` that waits for [`lost`](LeaderHandle::lost) never runs: for async clean-up after a loss, use
     /// [`campaign`](Election::campaign). For a graceful shutdown, return at [`shutting_down`](LeaderHandle::shutting_down).
     ///
@@ -289,9 +290,8 @@ impl Election {
     /// # async fn schedule() {}
     /// # async fn clean_up() {}
     /// let leadership = redlock.election("scheduler").campaign().await?;
-    /// tokio::select! {
-    ///     () = schedule() => {}
-    ///     () = leadership.lost() => clean_up().await,
+    /// if leadership.run_until_lost(schedule()).await.is_err() {
+    ///     clean_up().await;
     /// }
     /// # Ok(())
     /// # }

@@ -3,11 +3,12 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::future::Future;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::api::lock::handle::LockHandle;
 use crate::client::acquire::Hold;
-use crate::error::{ExtendError, ReleaseError, ValidityError};
+use crate::error::{ExtendError, LostError, ReleaseError, ValidityError};
 use crate::protocol::report::Report;
 use crate::protocol::wire::Value;
 
@@ -17,8 +18,8 @@ use crate::protocol::wire::Value;
 /// valid.
 ///
 /// A lock can be lost: if no majority of the nodes can be reached for a whole ttl, if this process is paused for that long, or if the keys
-/// are deleted. Then [`lost`](Guard::lost) completes and [`is_valid`](Guard::is_valid) returns `false`, forever. To stop your work in
-/// that case, use [`Mutex::run`](crate::Mutex::run), or wait for `lost` in a `select!`.
+/// are deleted. Then [`is_lost`](Guard::is_lost) returns `true`, forever. To stop your work in that case, use
+/// [`run_until_lost`](Guard::run_until_lost), or [`Mutex::run`](crate::Mutex::run) instead of a guard.
 ///
 /// **Do not block the thread while you hold a lock,** for example with [`std::thread::sleep`] or a synchronous database driver. Even if other threads are
 /// idle, tokio may then not renew the lock. Use [`run_blocking`](crate::Mutex::run_blocking), or move the renewals to a thread of the client with
@@ -70,9 +71,9 @@ impl Guard {
         self.handle.locks().for_each(|lock| lock.leave_to_expire());
     }
 
-    /// Returns whether [`lost`](Guard::lost) would complete now.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.handle.locks().any(|lock| lock.is_lost())
+    /// Work that a loss cancels counts as `run`, also if it has only a handle.
+    pub(super) fn owner(&self) -> Owner {
+        if self.handle.first.cancels_work.load(Ordering::Acquire) { Owner::Run } else { self.owner }
     }
 
     /// The name of the key in Redis: namespace, colon, resource. Bytes that are not UTF-8 are replaced. For a
@@ -95,15 +96,60 @@ impl Guard {
         self.handle.first.value().expect("an acquired lock has a value")
     }
 
-    /// Returns `false` once the lock has expired, its keys are gone, or a shutdown has ended it. Does not ask the nodes. If the lock cannot be renewed, [`lost`](Guard::lost) completes
-    /// a short [margin](crate::RedlockBuilder::margin) earlier, so that you can stop in time.
+    /// Runs `work`, and stops it at its next `.await` if the lock is lost. The loss is checked before each poll, so `work` does not continue
+    /// after a long pause of the process.
     ///
-    /// The lock can expire right after this call. Before a step that takes time, use [`ensure_valid_for`](Guard::ensure_valid_for).
+    /// Requests that `work` has sent can still be in flight. So once you have used this method, the drop of a lost guard leaves its keys until
+    /// the validity ends, as [`Mutex::run`](crate::Mutex::run) does. Only [`release`](Guard::release) deletes them earlier.
+    ///
+    /// **A spawned task must call this method itself,** on a [`handle`](Guard::handle). A task in a [`JoinSet`](tokio::task::JoinSet), or
+    /// behind a `CancellationToken` that another task cancels, can take one more step after the loss.
+    ///
+    /// # Errors
+    ///
+    /// If `work` was stopped, or the lock was no longer valid at its end. The work may be half done.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the work is dropped. The lock is still held.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let redlock = redlock_quorum::testing::MemoryNodes::new(5).redlock();
+    /// # async fn work() {}
+    /// let guard = redlock.mutex("invoices/42").acquire().await?;
+    /// if guard.run_until_lost(work()).await.is_err() {
+    ///     eprintln!("stopped: the lock is lost");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias("run_until_cancelled", "select"))]
+    pub fn run_until_lost<F: Future>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<F::Output, LostError>> + use<F> {
+        self.handle.run_until_lost(work)
+    }
+
+    /// Returns whether the work must stop: [`lost`](Guard::lost) would complete now. Does not ask the nodes.
+    ///
+    /// If the lock cannot be renewed, a step that begins after the last `false` has the [margin](crate::RedlockBuilder::margin) to finish.
+    /// Before a longer step, use [`ensure_valid_for`](Guard::ensure_valid_for).
+    pub fn is_lost(&self) -> bool {
+        self.handle.is_lost()
+    }
+
+    /// Returns `false` once the lock has expired, its keys are gone, or a shutdown has ended it. Does not ask the nodes.
+    ///
+    /// This is no signal to stop: it stays `true` during the [margin](crate::RedlockBuilder::margin), so the lock can expire right after
+    /// this call. Use [`is_lost`](Guard::is_lost).
     pub fn is_valid(&self) -> bool {
         self.handle.is_valid()
     }
 
-    /// The time until the lock expires, if it is not renewed. Zero if it is lost. Does not ask the nodes.
+    /// The time until the lock expires, if it is not renewed. Zero if it is no longer [valid](Guard::is_valid). Does not ask the nodes.
     #[doc(alias = "TTL")]
     #[doc(alias = "Until")]
     pub fn remaining(&self) -> Duration {
@@ -133,25 +179,13 @@ impl Guard {
 
     /// Waits until the lock is lost. Completes shortly before the lock expires (see [`margin`](crate::RedlockBuilder::margin)), or as soon
     /// as a majority of the nodes reports that the keys are gone. After a suspend of the machine, it can complete up to 1 s late, but
-    /// [`is_valid`](Guard::is_valid) is correct at once.
+    /// [`is_lost`](Guard::is_lost) is correct at once.
+    ///
+    /// To stop work, use [`run_until_lost`](Guard::run_until_lost). A `select!` can poll the work first, although the loss is known.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
-    ///
-    /// ```
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let redlock = redlock_quorum::testing::MemoryNodes::new(5).redlock();
-    /// # async fn work() {}
-    /// let guard = redlock.mutex("invoices/42").acquire().await?;
-    /// tokio::select! {
-    ///     () = work() => {}
-    ///     () = guard.lost() => eprintln!("stopped: the lock is lost"),
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
     #[doc(alias = "HandleLostToken")]
     #[doc(alias = "AbortSignal")]
     pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
@@ -241,7 +275,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if self.owner != Owner::User && self.is_lost() {
+        if self.owner() != Owner::User && self.is_lost() {
             self.leave_to_expire();
         } else {
             self.handle.locks().for_each(|lock| lock.begin_release());

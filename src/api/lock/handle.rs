@@ -3,12 +3,13 @@
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{select_all, try_join_all};
 
 use crate::client::active_claim::ActiveClaim;
-use crate::error::{ExtendError, ValidityError};
+use crate::error::{ExtendError, LostError, ValidityError};
 use crate::protocol::event::ExtensionFailure;
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
@@ -22,10 +23,9 @@ use crate::protocol::report::Report;
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let redlock = redlock_quorum::testing::MemoryNodes::new(3).redlock();
 /// let guard = redlock.mutex("invoices/42").acquire().await?;
-/// let handle = guard.handle();
-/// let task = tokio::spawn(async move { handle.lost().await });
+/// let task = tokio::spawn(guard.handle().run_until_lost(async { println!("sending the invoice") }));
+/// task.await??;
 /// drop(guard);
-/// task.await?; // `lost` also completes after a release
 /// # Ok(())
 /// # }
 /// ```
@@ -66,12 +66,18 @@ impl LockHandle {
         std::iter::once(&self.first).chain(self.others.iter().flat_map(|others| others.iter()))
     }
 
-    /// Returns `false` once the lock is lost or released. Does not ask the nodes.
+    /// Returns whether the work must stop, like [`Guard::is_lost`](crate::Guard::is_lost). Also `true` after the release.
+    pub fn is_lost(&self) -> bool {
+        self.locks().any(|lock| lock.is_lost())
+    }
+
+    /// Returns `false` once the lock has expired or is released, like [`Guard::is_valid`](crate::Guard::is_valid). To stop in time, use
+    /// [`is_lost`](LockHandle::is_lost).
     pub fn is_valid(&self) -> bool {
         !self.remaining().is_zero()
     }
 
-    /// The time until the lock expires, if it is not renewed. Zero if it is lost or released. Does not ask the nodes.
+    /// The time until the lock expires, if it is not renewed. Zero if it is no longer valid. Does not ask the nodes.
     pub fn remaining(&self) -> Duration {
         let remaining = |lock: &Arc<ActiveClaim>| match self.valid_until {
             ValidUntil::Expiry if !lock.is_revoked() => lock.valid_until().since(lock.now()),
@@ -114,6 +120,35 @@ impl LockHandle {
                 return handle.first.lost().await;
             }
             select_all(handle.locks().map(|lock| Box::pin(lock.lost()))).await;
+        }
+    }
+
+    /// Runs `work` until the lock is lost or released, like [`Guard::run_until_lost`](crate::Guard::run_until_lost). Wrap each task that
+    /// you spawn under the lock in this call.
+    ///
+    /// # Errors
+    ///
+    /// If `work` was stopped, or the lock was no longer valid at its end.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the work is dropped. The lock is still held.
+    pub fn run_until_lost<F: Future>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = Result<F::Output, LostError>> + use<F> {
+        let handle = self.clone();
+        async move { handle.until_lost(|| work).await.filter(|_| handle.is_valid()).ok_or(LostError) }
+    }
+
+    /// Cancels `work` and returns `None` if the lock is lost first. It takes a closure, because a captured future would be stored twice.
+    pub(super) async fn until_lost<F: Future>(&self, work: impl FnOnce() -> F) -> Option<F::Output> {
+        self.first.cancels_work.store(true, Ordering::Release);
+        tokio::select! {
+            // After a pause of the process, both can be ready.
+            biased;
+            () = self.lost() => None,
+            done = work() => Some(done),
         }
     }
 

@@ -54,18 +54,15 @@ impl HoldEnd {
 impl Guard {
     /// Runs `work` until it ends. Cancels it and returns `None` if the lock is lost first.
     pub(crate) async fn until_lost<F: Future>(
-        &mut self,
+        &self,
         work: impl FnOnce(LockHandle) -> F,
     ) -> Option<F::Output> {
-        self.owner = Owner::Run;
-        tokio::select! {
-            biased;
-            () = self.lost() => {
-                self.leave_to_expire();
-                None
-            }
-            done = work(self.handle()) => Some(done),
+        let handle = self.handle();
+        let result = handle.until_lost(|| work(handle.clone())).await;
+        if result.is_none() {
+            self.leave_to_expire();
         }
+        result
     }
 
     /// Runs `work` until it ends, even if the lock is lost.
@@ -84,7 +81,7 @@ impl Guard {
         let (was_valid, first) = (self.is_valid(), self.handle().first);
         let valid_until = first.now() + self.remaining();
         async move {
-            let keeps_keys = self.owner == Owner::Run && self.is_lost();
+            let keeps_keys = self.owner() == Owner::Run && self.is_lost();
             let was_gone = !keeps_keys
                 && self.release().await.is_err_and(|error| error.shows_loss())
                 && first.now() < valid_until;
@@ -93,7 +90,7 @@ impl Guard {
     }
 
     pub(crate) async fn run<F: Future>(
-        mut self,
+        self,
         work: impl FnOnce(LockHandle) -> F,
     ) -> Result<F::Output, RunError> {
         let value = self.until_lost(work).await.ok_or(RunError::Lost)?;

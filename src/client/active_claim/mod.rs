@@ -85,6 +85,9 @@ pub(crate) struct ActiveClaim {
     ended: AtomicBool,
     /// See [`revoke`](Self::revoke).
     revoked: AtomicBool,
+    /// A loss cancels work under this lock. Requests of that work can outlive it, so the drop of the guard does not show that the holder
+    /// has stopped.
+    pub(crate) cancels_work: AtomicBool,
     /// Set when the caller gets the lock.
     held: OnceLock<HoldTimer>,
     /// The gate of a writer. It is released when the hold ends, even if the holder hangs.
@@ -139,6 +142,7 @@ impl ActiveClaim {
             wake_at: AtomicU64::new(0),
             ended: AtomicBool::new(false),
             revoked: AtomicBool::new(false),
+            cancels_work: AtomicBool::new(false),
             state: Mutex::new(ActiveClaimState {
                 claim,
                 position: Some(position),

@@ -81,8 +81,8 @@ impl Process {
     /// Runs `work`, and fails the history if it overlaps with other work of the same `name`, in any process. This is a check, not a lock.
     ///
     /// Work of a paused or crashed process overlaps only if it *continues* after other work has entered. So it passes if
-    /// [`Mutex::run`](crate::Mutex::run) cancels it. Work that checks [`is_valid`](crate::Guard::is_valid) between its steps does not pass, because a
-    /// pause can follow the check.
+    /// [`Mutex::run`](crate::Mutex::run) or [`run_until_lost`](crate::Guard::run_until_lost) cancels it. Work that checks
+    /// [`is_lost`](crate::Guard::is_lost) between its steps does not pass, because a pause can follow the check.
     ///
     /// # Cancel safety
     ///
