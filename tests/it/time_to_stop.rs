@@ -16,13 +16,15 @@ const SECOND: Duration = Duration::from_secs(1);
 const VALIDITY: Duration = Duration::from_millis(9_898);
 
 /// Each kind of lock, and the resources that it holds.
-const KINDS: [(&str, &[&str]); 6] = [
+const KINDS: [(&str, &[&str]); 8] = [
     ("mutex", &["a"]),
     ("fenced", &["a"]),
     ("set", &["a", "b"]),
     ("semaphore", &["semaphore:a:1"]),
     ("once", &["once:a:1", "once:a"]),
     ("election", &["a"]),
+    ("read", &["a"]),
+    ("write", &["a"]),
 ];
 
 /// Starts endless work under a lock, and returns when the work has begun.
@@ -38,6 +40,8 @@ async fn run(kind: &'static str, redlock: &Redlock) -> JoinHandle<Option<RunErro
             "fenced" => redlock.fenced_mutex("a").run(|_, _| work()).await.err(),
             "set" => redlock.mutex_all(["a", "b"]).run(|_| work()).await.err(),
             "semaphore" => redlock.semaphore("a", 1).run(|_| work()).await.err(),
+            "read" => redlock.rwlock("a").read().run(|_| work()).await.err(),
+            "write" => redlock.rwlock("a").write().run(|_| work()).await.err(),
             "once" => redlock.once("a").slot("1").no_overlap().run(|_| work()).await.err(),
             _ => redlock.election("a").run(|_| work()).await.err().map(RunError::from),
         }
@@ -77,6 +81,110 @@ async fn run_without_renewals_keeps_its_keys_to_the_end() {
         assert!(task.is_finished() || kind == "election", "{kind}: run waits for the end of the validity");
         assert_start_when_the_validity_ends(waiters, kind).await;
         task.abort();
+    }
+}
+
+/// Makes the next lock of this client lack its key on the last of three nodes.
+async fn client_that_reaches_two_nodes(nodes: &MemoryNodes) -> Redlock {
+    let redlock = nodes.redlock();
+    drop(redlock.fenced_mutex("opens the namespace").await.expect("free"));
+    nodes.partition(&redlock, [2], Partition::CommandsLost);
+    redlock
+}
+
+/// The node without a key and the restarted node are a quorum of missing keys. Only the last key keeps out the waiters.
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn lock_lost_in_one_restart_keeps_its_last_key() {
+    for (kind, resources) in KINDS {
+        let nodes = MemoryNodes::like_production(3, 1);
+        let redlock = client_that_reaches_two_nodes(&nodes).await;
+        let start = Instant::now();
+        let task = run(kind, &redlock).await;
+        let (before, waiters) = (start.elapsed(), waiters(&nodes.redlock(), resources));
+        sleep(SECOND / 2).await;
+        nodes.stop(1);
+        nodes.restart_empty(1);
+        nodes.reconnect(&redlock);
+        sleep(4 * SECOND).await;
+        assert!(task.is_finished() || kind == "election", "{kind}: the loss is not reported");
+        task.abort();
+        for waiter in waiters {
+            let waited = before + waiter.await.expect("no panic");
+            assert!((VALIDITY..VALIDITY + SECOND).contains(&waited), "{kind}: after {waited:?}");
+        }
+        nodes.assert_nothing_left();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_without_a_quorum_of_keys_is_invalid_and_its_drop_deletes() {
+    let nodes = MemoryNodes::like_production(3, 1);
+    let redlock = client_that_reaches_two_nodes(&nodes).await;
+    let guard = redlock.mutex("a").await.expect("free");
+    nodes.stop(1);
+    nodes.restart_empty(1);
+    nodes.reconnect(&redlock);
+    guard.lost().await;
+    assert!(guard.remaining().is_zero() && guard.ensure_valid_for(Duration::ZERO).is_err());
+    assert!(nodes.keys(0).contains(&"redlock:a".to_owned()));
+    drop(guard);
+    nodes.assert_nothing_left();
+}
+
+#[tokio::test(start_paused = true)]
+async fn force_release_lets_a_waiter_start_at_once() {
+    for (kind, is_local) in
+        ["mutex", "fenced", "write"].into_iter().flat_map(|kind| [(kind, false), (kind, true)])
+    {
+        let nodes = MemoryNodes::like_production(3, 1);
+        let redlock = nodes.redlock();
+        let _task = run(kind, &redlock).await;
+        let waiter = waiters(&if is_local { redlock.clone() } else { nodes.redlock() }, &["a"]).remove(0);
+        sleep(SECOND / 10).await;
+        nodes.redlock().mutex("a").force_release().await.expect("all nodes run");
+        let waited = waiter.await.expect("no panic");
+        assert!(waited < SECOND / 8, "{kind}, local: {is_local}: after {waited:?}");
+    }
+}
+
+/// Guarantee: Time to stop
+/// Guarantee: Restart protection
+#[tokio::test(start_paused = true)]
+async fn waiter_that_sees_all_nodes_restart_lets_the_validity_end() {
+    for (count, (kind, resources)) in [1, 3].into_iter().flat_map(|count| KINDS.map(|kind| (count, kind))) {
+        let nodes = MemoryNodes::like_production(count, 1);
+        let task = run(kind, &nodes.redlock()).await;
+        let waiters = waiters(&nodes.redlock(), resources);
+        sleep(SECOND / 2).await;
+        (0..count).for_each(|node| nodes.stop(node));
+        (0..count).for_each(|node| nodes.restart_empty(node));
+        sleep(SECOND).await;
+        task.abort();
+        for waiter in waiters {
+            let waited = waiter.await.expect("no panic");
+            assert!((VALIDITY..VALIDITY + 2 * SECOND).contains(&waited), "{kind}: after {waited:?}");
+        }
+    }
+}
+
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn hold_at_most_shortens_the_margin_only_at_its_limit() {
+    let (tenth, short) = (VALIDITY / 10, Duration::from_millis(5));
+    for (limit, has_outage, margin) in
+        [(60 * SECOND, true, tenth), (60 * SECOND, false, short), (SECOND / 10, false, short)]
+    {
+        let nodes = MemoryNodes::new(1);
+        let guard = nodes.redlock().mutex("a").hold_at_most(limit).await.expect("free");
+        let start = Instant::now();
+        if has_outage {
+            nodes.stop(0);
+        }
+        guard.lost().await;
+        let (end, remaining) = (if has_outage { VALIDITY } else { limit }, guard.remaining());
+        assert_eq!(start.elapsed() + remaining, end);
+        assert!(margin.abs_diff(remaining) < Duration::from_millis(1), "{limit:?}: {remaining:?} to stop");
     }
 }
 
@@ -127,6 +235,72 @@ async fn run_that_loses_one_lock_keeps_the_others() {
             nodes.assert_nothing_left();
         }
     }
+}
+
+/// The release would reach the nodes, because only their replies are lost.
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn guard_dropped_after_run_until_lost_keeps_its_keys() {
+    for kind in ["fenced", "set", "spawned", "unpolled", "election"] {
+        let nodes = MemoryNodes::like_production(3, 1);
+        let redlock = nodes.redlock();
+        let disturb = |resources| {
+            nodes.partition(&redlock, 0..3, Partition::AnswersLost);
+            waiters(&nodes.redlock(), resources)
+        };
+        let waiters = if kind == "election" {
+            let leadership = redlock.election("a").campaign().await.expect("the only candidate");
+            let waiters = disturb(&["a"]);
+            assert!(!leadership.is_lost());
+            leadership.run_until_lost(pending::<()>()).await.expect_err("lost");
+            assert!(leadership.is_lost());
+            waiters
+        } else if kind == "fenced" {
+            let guard = redlock.fenced_mutex("a").await.expect("free");
+            let waiters = disturb(&["a"]);
+            guard.run_until_lost(pending::<()>()).await.expect_err("lost");
+            waiters
+        } else {
+            let guard = redlock.mutex_all(["a", "b"]).await.expect("free");
+            let (waiters, work) = (disturb(&["a", "b"]), guard.run_until_lost(pending::<()>()));
+            match kind {
+                "set" => _ = work.await.expect_err("lost"),
+                "spawned" => _ = tokio::spawn(work).await.expect("no panic").expect_err("lost"),
+                _ => {
+                    _ = futures::future::select(Box::pin(sleep(VALIDITY - SECOND / 2)), Box::pin(work)).await
+                }
+            }
+            assert!(guard.is_lost() && guard.handle().is_lost() && guard.is_valid(), "{kind}");
+            waiters
+        };
+        assert_start_when_the_validity_ends(waiters, kind).await;
+        nodes.assert_nothing_left();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_after_run_until_lost_can_still_delete_its_keys() {
+    let nodes = MemoryNodes::new(3);
+    let locks = nodes.redlock().mutex_all(["a", "b"]);
+    let guard = locks.acquire().await.expect("free");
+    assert_eq!(guard.run_until_lost(async { 7 }).await, Ok(7));
+    drop(guard);
+    nodes.assert_nothing_left();
+
+    let guard = locks.acquire().await.expect("free");
+    nodes.lose("a");
+    guard.run_until_lost(pending::<()>()).await.expect_err("lost");
+    guard.run_until_lost(async { panic!("work without the lock") }).await.expect_err("lost");
+    promptly(guard.release()).await.expect_err("a key was gone");
+    nodes.assert_nothing_left();
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_ends_without_a_valid_lock_is_reported_as_lost() {
+    let redlock = MemoryNodes::new(1).redlock();
+    let guard = redlock.mutex("a").await.expect("free");
+    let work = async { futures::FutureExt::now_or_never(redlock.shutdown(Duration::ZERO)) };
+    guard.run_until_lost(work).await.expect_err("lost");
 }
 
 #[tokio::test(start_paused = true)]

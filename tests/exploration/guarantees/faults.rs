@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{join, join3};
-use redlock_quorum::testing::{Exploration, FaultKind, Process, Simulation};
+use redlock_quorum::testing::{Exploration, FaultKind, Partition, Process, Simulation};
 use redlock_quorum::{AcquireError, Redlock, RestartProtection, RunError};
 use tokio::time::{sleep, timeout};
 
@@ -15,6 +15,8 @@ use super::kinds::{Call, KINDS, Kind, Lock, is_closed};
 use super::ledger::{Hold, Ledger};
 use super::{NODES, seeds};
 use crate::{ms, secs};
+
+const PROCESSES: [&str; 3] = ["a", "b", "c"];
 
 const FAULTS_END: Duration = secs(40);
 
@@ -53,6 +55,33 @@ fn faults_of_all_nodes_give_strict_clients_one_holder() {
     explore(4, RestartProtection::Strict, restarts);
 }
 
+/// Random faults rarely combine like this. One node lacks the keys, and another one loses them.
+/// Guarantee: Time to stop
+#[test]
+fn restart_in_a_bare_quorum_leaves_time_to_stop() {
+    play(3, |simulation| {
+        simulation.run_for(secs(3));
+        PROCESSES.iter().for_each(|process| simulation.partition(process, [2], Partition::CommandsLost));
+        simulation.run_for(secs(15));
+        simulation.nodes().stop(1);
+        simulation.nodes().restart_empty(1);
+        PROCESSES.iter().for_each(|process| simulation.reconnect(process));
+        simulation.run_for(FAULTS_END - secs(18));
+    });
+}
+
+/// Guarantee: Time to stop
+/// Guarantee: Restart protection
+#[test]
+fn restart_of_the_only_node_leaves_time_to_stop() {
+    play(1, |simulation| {
+        simulation.run_for(secs(25));
+        simulation.nodes().stop(0);
+        simulation.nodes().restart_empty(0);
+        simulation.run_for(FAULTS_END - secs(25));
+    });
+}
+
 #[test]
 fn same_seed_repeats_the_history() {
     // These kinds consist of the others, and have the most tasks and locks.
@@ -62,7 +91,7 @@ fn same_seed_repeats_the_history() {
             let seeds = seeds(1);
             let _ = Exploration::new(3).seeds(seeds.start..seeds.end.min(seeds.start + 20)).try_run(
                 |simulation| {
-                    scenario(simulation, 3, RestartProtection::Standard, kind.into());
+                    scenario(simulation, 3, RestartProtection::Standard, kind.into(), run_faults);
                     timelines.borrow_mut().push(simulation.timeline());
                 },
             );
@@ -88,29 +117,56 @@ fn explore(quick: u64, protection: RestartProtection, faults: fn(usize) -> Explo
         // The same seeds would give each number of nodes the same kinds and faults.
         let (seeds, offset) = (seeds(quick), nodes as u64 * 1_000_000);
         let exploration = faults(nodes).seeds(seeds.start + offset..seeds.end + offset);
-        let coverage = exploration.run(|simulation| scenario(simulation, nodes, protection, OnceCell::new()));
+        let coverage = exploration
+            .run(|simulation| scenario(simulation, nodes, protection, OnceCell::new(), run_faults));
         println!("{nodes} nodes: {coverage:?}");
     }
 }
 
-/// If `kind` is empty, the seed chooses it.
-fn scenario(simulation: &mut Simulation, nodes: usize, protection: RestartProtection, kind: OnceCell<Kind>) {
+fn run_faults(simulation: &mut Simulation) {
+    simulation.run_for(FAULTS_END);
+}
+
+/// Each kind of lock has the same faults, and only the callers are random.
+fn play(nodes: usize, faults: fn(&mut Simulation)) {
+    for kind in KINDS {
+        for seed in seeds(2) {
+            scenario(
+                &mut Simulation::new(nodes, seed),
+                nodes,
+                RestartProtection::Standard,
+                kind.into(),
+                faults,
+            );
+        }
+    }
+}
+
+/// If `kind` is empty, the seed chooses it. `run` takes until `FAULTS_END`, and can add faults.
+fn scenario(
+    simulation: &mut Simulation,
+    nodes: usize,
+    protection: RestartProtection,
+    kind: OnceCell<Kind>,
+    run: fn(&mut Simulation),
+) {
     let ledger = Ledger::new(simulation.nodes().clone(), nodes, protection == RestartProtection::Strict);
-    simulation.start(["a", "b", "c"], async move |process| {
+    simulation.start(PROCESSES, async move |process| {
         let kind = *kind.get_or_init(|| KINDS[process.random(0..6) as usize]);
         process.note(format_args!("{kind:?}"));
         tokio::spawn(limit_commands(process.clone(), nodes as u64));
         loop {
             let redlock =
                 process.builder().restart_protection(protection).connect().await.expect("valid settings");
-            let caller = Caller { process: &process, redlock: &redlock, ledger: &ledger, kind };
+            let first_hold = &OnceCell::new();
+            let caller = Caller { process: &process, redlock: &redlock, ledger: &ledger, kind, first_hold };
             if let ((), (), false) = join3(caller.compete(), caller.compete(), caller.may_shut_down()).await {
                 join(caller.finish(), caller.finish()).await;
                 return;
             }
         }
     });
-    simulation.run_for(FAULTS_END);
+    run(simulation);
     simulation.heal();
     simulation.run_to_end(secs(90));
     simulation.run_for(ms(100));
@@ -135,6 +191,7 @@ struct Caller<'a> {
     redlock: &'a Redlock,
     ledger: &'a Ledger,
     kind: Kind,
+    first_hold: &'a OnceCell<Duration>,
 }
 
 impl Caller<'_> {
@@ -185,7 +242,7 @@ impl Caller<'_> {
         acquire_timeout: Option<Duration>,
         cancel_after: Duration,
     ) -> Option<Result<bool, RunError>> {
-        let Caller { process, redlock, ledger, kind } = *self;
+        let Caller { process, redlock, ledger, kind, first_hold } = *self;
         let call = Call {
             kind,
             variant: process.elapsed().as_secs() / 2 + process.random(0..3),
@@ -193,7 +250,8 @@ impl Caller<'_> {
         };
         let current = RefCell::new(None::<Rc<Hold>>);
         let work = async |lock: Lock| {
-            let hold = ledger.begin(process, call, lock.clone());
+            let first_hold = *first_hold.get_or_init(|| process.elapsed());
+            let hold = ledger.begin(process, first_hold, call, lock.clone());
             current.replace(Some(hold.clone()));
             let end = (process.elapsed() + length).min(FAULTS_END).max(process.elapsed() + ms(1));
             hold.begin_step(process.elapsed());

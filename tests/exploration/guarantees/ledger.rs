@@ -4,8 +4,7 @@
 //!
 //! | exception | guarantee | checked instead |
 //! |---|---|---|
-//! | all nodes have just restarted, and the client is not strict | One holder, Time to stop | a fenced store rejects the former holder |
-//! | keys of the hold are gone, because a node has lost its data | Time to stop | the same |
+//! | all nodes have just restarted, and a client that is not strict may not have known them before | One holder, Time to stop | a fenced store rejects the former holder |
 //! | a node has lost the record of a job | One run of a job | |
 
 use std::cell::{Cell, RefCell};
@@ -37,7 +36,7 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// The holder relies on the validity that it sees now.
+    /// The holder begins the longest step that `ensure_valid_for` allows now. A loss does not stop that step.
     pub(super) fn begin_step(&self, now: Duration) {
         assert!(self.is_valid(), "Reported loss: the work continues without a valid lock");
         self.promised_until.set(now + (self.lock.remaining)() + self.lock.grace);
@@ -60,20 +59,21 @@ impl Ledger {
         Ledger { nodes, node_count, is_strict, holds: RefCell::default(), done: RefCell::default() }
     }
 
-    pub(super) fn begin(&self, process: &Process, call: Call, lock: Lock) -> Rc<Hold> {
+    /// `first_hold` is when this client first had a lock. By then, it knew a quorum of the servers.
+    pub(super) fn begin(&self, process: &Process, first_hold: Duration, call: Call, lock: Lock) -> Rc<Hold> {
         let (now, max, mut holds) = (process.elapsed(), call.kind.max_holders(), self.holds.borrow_mut());
         let rivals: Vec<_> =
             holds.iter().filter(|hold| hold.is_valid() || now < hold.promised_until.get()).collect();
         if rivals.len() >= max {
+            let have_all_restarted = |since| self.restarted(since, false) == self.node_count;
+            // A node is young for max_ttl, and the rival's lock is valid for one ttl after the last restart. Any new client can
+            // reopen a fenced namespace for all others.
+            let may_look_new = !self.is_strict
+                && have_all_restarted(now.saturating_sub(secs(22)))
+                && (lock.token.is_some() || !have_all_restarted(first_hold));
             let (mut valid, mut stopping) = (Vec::new(), Vec::new());
             for rival in rivals {
-                // A node is young for max_ttl, and the rival's lock is valid for one ttl after the last restart.
-                let all_restarted =
-                    !self.is_strict && self.restarted(now.saturating_sub(secs(22)), false) == self.node_count;
-                // The reply that granted the lock can be late.
-                let keys_are_gone =
-                    !rival.is_valid() && self.restarted(rival.began.saturating_sub(ms(200)), true) > 0;
-                if all_restarted || keys_are_gone {
+                if may_look_new {
                     assert_fenced_off(&rival.lock, &lock);
                 } else {
                     valid.extend(rival.is_valid().then_some(&rival.holder));
