@@ -276,7 +276,7 @@ fn examine_info(
         const ADVICE: &str = "the node cannot vote until max_ttl has passed after each connect, and never for fenced locks and elections";
         found(
             Severity::Warning,
-            "restarts cannot be detected: INFO does not contain run_id".to_owned(),
+            "restarts cannot be detected: INFO does not contain run_id, or it is 0".to_owned(),
             ADVICE,
         );
     } else if info.uptime.is_none() {
@@ -375,7 +375,7 @@ impl NodeDiagnosis {
         self.info.as_ref()?.role.as_deref()
     }
 
-    /// The id of the server process. It changes with each restart.
+    /// The id of the server process. It changes with each restart. `None` also if the server reports 0.
     pub fn run_id(&self) -> Option<&str> {
         self.info.as_ref()?.run_id.as_deref()
     }

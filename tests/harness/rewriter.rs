@@ -36,6 +36,10 @@ impl Rewriter {
     pub fn address(&self) -> String {
         self.address.to_string()
     }
+
+    pub fn port(&self) -> u16 {
+        self.address.port()
+    }
 }
 
 impl Drop for Rewriter {

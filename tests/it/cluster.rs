@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::busy::Busy;
 use crate::harness::cluster::RedisCluster;
-use crate::harness::{PROMPT, SHORT_WAIT, Server, over, promptly, renewed, soon, until};
+use crate::harness::{LONG_TTL, PROMPT, SHORT_WAIT, Server, over, promptly, renewed, soon, until};
 use crate::sentinel::thawed_client_needs_one_call;
 use futures::future::{join, join_all};
 use redlock_quorum::{ConnectError, NodeConfig, Once, Redlock, RedlockBuilder, RestartProtection, Skipped};
@@ -372,4 +372,34 @@ async fn user_with_the_documented_rights_can_lock_in_a_cluster() {
     // Without a failover, only the replica knows the number of votes.
     cluster.masters[0].kill();
     drop(connect(&address).await);
+}
+
+/// Without a `run_id`, each connect may follow a failover, while other clients still use the former master.
+/// Guarantee: Failover of a Redis Cluster
+#[tokio::test]
+async fn master_without_run_id_is_used_as_if_just_promoted() {
+    let cluster = RedisCluster::start(3, NEVER_DOWN).await;
+    for member in cluster.members() {
+        member.type_in::<()>("ACL SETUSER blind on nopass ~* &* +@all -info").await;
+    }
+    let address = cluster.address().replace("://", "://blind@") + "?votes=3";
+    let started = Instant::now();
+    let redlock = promptly(builder(&*address).connect()).await.expect("plain locks need no run_id");
+    drop(soon(FAILOVER, redlock.mutex("job").wait_forever().acquire()).await.expect("free"));
+    assert!(started.elapsed() > SETTLED + TTL, "a lock of the former master may still be valid");
+
+    let holder = promptly(over([&*address]).connect()).await.expect("plain locks need no run_id");
+    let guard = promptly(holder.mutex("held").wait_forever().acquire()).await.expect("free");
+    let started = Instant::now();
+    join_all(cluster.masters.iter().map(Server::kill_clients)).await;
+    until("an extension", async || guard.extend(LONG_TTL).await.is_ok()).await;
+    assert!(started.elapsed() > SETTLED, "the former master may still grant the lock");
+
+    // The address of the master shows that two votes are on one server.
+    cluster.move_slot("redlock1", &cluster.masters[0], &cluster.masters[2]).await;
+    until("two votes on one master", async || {
+        let diagnosis = holder.diagnose().await;
+        diagnosis.nodes().iter().any(|node| node.trouble().is_some_and(|why| why.contains("same server")))
+    })
+    .await;
 }

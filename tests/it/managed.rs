@@ -1,5 +1,6 @@
 //! Managed services and proxies, imitated by real servers with blocked commands or changed replies. A client works, or names the cause.
 
+use futures::future::join_all;
 use redlock_quorum::{AcquireError, Diagnosis, Redlock, RestartProtection, Severity};
 
 use crate::harness::process::free_port;
@@ -37,6 +38,18 @@ async fn use_locks(redlock: &Redlock) {
     let guard = promptly(redlock.fenced_mutex("fenced").acquire()).await.expect("free");
     guard.extend(LONG_TTL).await.expect("held");
     guard.release().await.expect("held");
+}
+
+/// Acquires, renews and releases a plain lock. Returns why a fenced lock is refused.
+async fn use_only_plain_locks(redlock: &Redlock) -> String {
+    let guard = promptly(redlock.mutex("plain").acquire()).await.expect("free");
+    guard.extend(LONG_TTL).await.expect("held");
+    guard.release().await.expect("held");
+    let error = promptly(redlock.election("leader").campaign()).await.expect_err("no election");
+    assert!(matches!(error, AcquireError::Refused(_)), "{error}");
+    let error = promptly(redlock.fenced_mutex("fenced").acquire()).await.expect_err("no fenced lock");
+    assert!(matches!(error, AcquireError::Refused(_)), "{error}");
+    error.to_string()
 }
 
 fn has_finding(diagnosis: &Diagnosis, severity: Severity, what: &str) -> bool {
@@ -158,4 +171,49 @@ async fn evicting_policy_without_maxmemory_refuses_no_lock() {
     let server = Server::start_with(&["--maxmemory-policy", "volatile-lru"]).await;
     let service = Rewriter::before(&server, &[("maxmemory:", "something:")]).await;
     use_locks(&connect(service.address()).await).await;
+}
+
+/// ElastiCache Serverless replies like this. The second rule keeps the length of the reply.
+const RUN_ID_0: &[(&str, &str)] = &[("run_id:", "run_id:0\r\nx:"), ("process_id:", "pr_id:")];
+
+/// A cluster with one master, which announces an endpoint that reports `run_id:0`.
+async fn serverless_cache() -> (Server, Rewriter) {
+    let server = only_master("CLUSTER", &["--cluster-announce-ip", "127.0.0.1"]).await;
+    let endpoint = Rewriter::before(&server, RUN_ID_0).await;
+    server.type_in::<()>(&format!("CONFIG SET cluster-announce-port {}", endpoint.port())).await;
+    (server, endpoint)
+}
+
+/// A failover would not change this `run_id`, so the marker of the former master would let the new one vote at once.
+#[tokio::test]
+async fn run_id_0_grants_only_plain_locks() {
+    let server = Server::start().await;
+    let (plain, (_master, cache)) = (Rewriter::before(&server, RUN_ID_0).await, serverless_cache().await);
+    for address in [plain.address(), format!("redis+cluster://{}", cache.address())] {
+        let redlock = connect(address.clone()).await;
+        let error = use_only_plain_locks(&redlock).await;
+        assert!(error.contains("no run_id other than 0") && error.contains("use a server that"), "{error}");
+        let diagnosis = redlock.diagnose().await;
+        assert!(has_finding(&diagnosis, Severity::Warning, "run_id, or it is 0"), "{diagnosis:#}");
+        assert_eq!((diagnosis.voting(), diagnosis.nodes()[0].run_id()), (1, None), "{diagnosis:#}");
+
+        let builder = over([address]).restart_protection(RestartProtection::Standard);
+        let redlock = promptly(builder.connect()).await.expect("the server runs");
+        let error = promptly(redlock.mutex("job").try_acquire()).await.expect_err("it waits for max_ttl");
+        assert!(error.to_string().contains("INFO does not contain a run_id other than 0"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn three_servers_with_run_id_0_have_three_votes() {
+    let servers = join_all((0..3).map(|_| Server::start())).await;
+    let plain = join_all(servers.iter().map(|server| Rewriter::before(server, RUN_ID_0))).await;
+    let caches = join_all((0..3).map(|_| serverless_cache())).await;
+    let tagged = caches.iter().zip(["a", "b", "c"]);
+    let clusters = tagged.map(|((_, cache), tag)| format!("redis+cluster://{}/{tag}", cache.address()));
+    for addresses in [plain.iter().map(Rewriter::address).collect::<Vec<_>>(), clusters.collect()] {
+        let redlock = promptly(over(addresses).connect()).await.expect("three servers");
+        until("three votes", async || redlock.diagnose().await.voting() == 3).await;
+        use_only_plain_locks(&redlock).await;
+    }
 }

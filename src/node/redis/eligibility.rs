@@ -5,7 +5,7 @@
 //!
 //! | field | meaning, when it changes, and when it is missing |
 //! |---|---|
-//! | `run_id` | random, new for each process |
+//! | `run_id` | random, new for each process. ElastiCache Serverless always reports 0, which counts as missing |
 //! | `master_replid` | new after a start, a full synchronization or a promotion. Also on a healthy master: when its first replica attaches, and an hour after the last one has left |
 //! | `second_repl_offset` | -1, unless the server was promoted, or restarted from the RDB file of a master with replicas (since 7.0). An hour after the last replica has left, it is -1 again. Also -1 after an aborted synchronization, which empties the server, and a new first replica |
 //! | `role` | `master` or `slave`, changes at once. In `HELLO`: `master` or `replica`, missing at a Sentinel |
@@ -42,11 +42,16 @@ use crate::protocol::restart_check::{Eligibility, Identity, InfoReply, Reason, V
 use crate::protocol::time::{Instant, Ttl};
 use crate::protocol::wire::{Key, NodeIndex, Unknown};
 
+/// Returns the id of the server process. 0 is none: it is the same for all servers of a service, and after a failover.
+pub(super) fn run_id(info: &InfoDict) -> Option<String> {
+    info.get::<String>("run_id").filter(|id| !id.trim_start_matches('0').is_empty())
+}
+
 /// Reads the identity and age of a server. Returns `None` if the server does not report its `run_id`.
 pub(super) fn info_reply(info: &InfoDict) -> Option<InfoReply> {
     let told = |name: &str| info.get::<String>(name);
     let replication_id = told("master_replid").unwrap_or_default().into();
-    let identity = Identity { run_id: told("run_id")?.into(), replication_id };
+    let identity = Identity { run_id: run_id(info)?.into(), replication_id };
     let is_master = told("role").as_deref() == Some("master");
     Some(InfoReply {
         identity,
@@ -63,6 +68,9 @@ pub(super) fn info_reply(info: &InfoDict) -> Option<InfoReply> {
 /// services leave fields out.
 pub(super) fn missing_field(info: &InfoDict) -> Option<&'static str> {
     const NEEDED: [&str; 4] = ["run_id", "uptime_in_seconds", "role", "second_repl_offset"];
+    if info.contains_key(&"run_id") && run_id(info).is_none() {
+        return Some("a run_id other than 0");
+    }
     NEEDED.into_iter().find(|name| info.get::<String>(name).is_none())
 }
 
@@ -161,7 +169,7 @@ pub(super) fn server_info(
     Ok(Box::new(ServerInfo {
         version,
         role: told("role"),
-        run_id: told("run_id"),
+        run_id: run_id(&info).map(|id| target.printable(&id)),
         replication_id: told("master_replid"),
         uptime: number("uptime_in_seconds").map(Duration::from_secs),
         persistence: number("aof_enabled").map(|aof| match (aof, appendfsync) {
@@ -172,7 +180,7 @@ pub(super) fn server_info(
         eviction_policy: told("maxmemory_policy"),
         has_memory_limit: number("maxmemory").map(|limit| limit > 0),
         replicas: number("connected_slaves").unwrap_or(0),
-        stored_settings: info.get::<String>("run_id").and_then(|run_id| stored_settings(marker, &run_id)),
+        stored_settings: run_id(&info).and_then(|run_id| stored_settings(marker, &run_id)),
     }))
 }
 
@@ -431,7 +439,7 @@ mod tests {
         assert!(!server("a", 7, 4_711).always_master, "it was a replica once");
         let replica = "run_id:a\r\nmaster_replid:r\r\nrole:slave\r\nsecond_repl_offset:-1";
         assert!(!info_reply(&info(replica)).expect("it says who it is").always_master);
-        for silent in ["", "master_replid:r\r\nrole:master"] {
+        for silent in ["", "master_replid:r\r\nrole:master", "run_id:0", "run_id:0000", "run_id:"] {
             assert_eq!(info_reply(&info(silent)), None, "{silent}");
         }
         let bare = info_reply(&info("run_id:a")).expect("it says who it is");

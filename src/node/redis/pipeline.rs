@@ -180,7 +180,7 @@ impl CommandPipeline {
 
     /// Writes a command, or adds it to a batch.
     fn write_command(&mut self, mut request: CommandRequest, since: Instant) {
-        if let Some(refusal) = self.refusal_of(&request.command) {
+        if let Some(refusal) = self.refusal_of(&request.command, since) {
             request.reply.answer(Answer::Unknown(Unknown::Refused(refusal)));
             return;
         }
@@ -238,7 +238,7 @@ impl CommandPipeline {
     }
 
     /// Returns why a command must not be sent to this server.
-    fn refusal_of(&self, command: &Command) -> Option<Refusal> {
+    fn refusal_of(&self, command: &Command, now: Instant) -> Option<Refusal> {
         match command {
             // These commands compare the server's `run_id`, which is unknown here.
             Command::CheckMarker { .. } | Command::AllowVoting { .. } | Command::Propose { .. }
@@ -253,6 +253,9 @@ impl CommandPipeline {
                     && !self.allows_eviction =>
             {
                 Some(Refusal::Evicts)
+            }
+            Command::Extend { .. } if self.link.settled_at.is_some_and(|settled_at| now < settled_at) => {
+                Some(Refusal::Unsettled)
             }
             _ => None,
         }

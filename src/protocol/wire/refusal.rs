@@ -102,6 +102,8 @@ pub enum Refusal {
     OtherRules(Option<Arc<str>>),
     /// The server does not report its `run_id`, so a loss of data could not be detected.
     NoRunId,
+    /// A master of a Redis Cluster does not report its `run_id`, so it may have been promoted just before the connect.
+    Unsettled,
     /// The server may evict a held lock to free memory.
     Evicts,
     /// The server is sharded, and refuses a command with keys in several hash slots.
@@ -141,6 +143,7 @@ impl Refusal {
             // After a failover, the client connects again, and may find the new master.
             Refusal::ReadOnly
             | Refusal::Moved
+            | Refusal::Unsettled
             | Refusal::ClusterDown
             | Refusal::OpenSlot(_)
             | Refusal::Loading
@@ -168,7 +171,10 @@ impl Refusal {
             Refusal::WrongType => "delete the key or use another name",
             Refusal::NoScript => "see \"Restricting scripts\" in docs/servers.md",
             Refusal::OtherRules(_) => "use the same settings in all clients, or call reconfigure()",
-            Refusal::NoRunId => "grant +info, which fenced locks and elections need",
+            Refusal::NoRunId => {
+                "grant +info, or use a server that reports its run_id: fenced locks and elections need it"
+            }
+            Refusal::Unsettled => "try again after 2 s; to avoid this wait, grant +info",
             Refusal::Evicts => "set maxmemory-policy to noeviction",
             Refusal::Cluster => {
                 "stop all clients, and give them a namespace with a hash tag, such as {redlock}"
@@ -226,7 +232,10 @@ impl fmt::Display for Refusal {
                 return write!(f, "OTHERRULES: other clients use other nodes or another max_ttl: {settings}");
             }
             Refusal::OtherRules(None) => "OTHERRULES: other clients use other nodes or another max_ttl",
-            Refusal::NoRunId => "INFO is forbidden, so a loss of data cannot be detected",
+            Refusal::NoRunId => {
+                "INFO is forbidden or has no run_id other than 0, so a loss of data cannot be detected"
+            }
+            Refusal::Unsettled => "reports no run_id, so it may have just replaced another master",
             Refusal::Evicts => "may evict locks: maxmemory-policy is not noeviction",
             Refusal::Cluster => {
                 "CROSSSLOT: the server is sharded, and the keys of this lock are in several hash slots"

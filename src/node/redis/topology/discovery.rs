@@ -20,6 +20,9 @@
 //! of them has voted, and learns the result within milliseconds. The master itself does not count: it may be cut off together with the client. A
 //! cluster with one master has no others, so a client that is cut off together with it does not notice a forced failover. `CLUSTER FAILOVER
 //! TAKEOVER` needs no votes, so a client does not notice it if enough of the other masters are cut off together with the client and the former master.
+//!
+//! A master of a cluster that has no `run_id` may have been promoted just before each connect. So it renews no lock for [`SETTLED`], and its
+//! wait for new locks begins afterwards. The only master of a cluster is exempt: its predecessor has voted for it, and so knows of the failover.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -137,6 +140,7 @@ pub(crate) async fn establish(
     let mut master = ConfirmedMaster::find(directory, timeouts, notifications).await?;
     let (server, promotion) = (node.at(&master.address)?, master.promotion);
     let at_server = |reason: String| format!("{}: {reason}", server.address());
+    let has_other_masters = !master.is_only_one();
     let linked = async {
         let mut link = link_to(&server, timeouts, notifications).await.map_err(at_server)?;
         if link.is_replica() {
@@ -149,6 +153,9 @@ pub(crate) async fn establish(
                     Ok(()) => {}
                     Err(Disagreement::Unfit(reason)) => return Ok((link, Some(reason))),
                     Err(Disagreement::Because(reason)) => return Err(reason),
+                }
+                if link.run_id.is_none() && has_other_masters {
+                    link.settled_at = Some(SystemClock.now() + SETTLED);
                 }
                 settled_promotion(part, &mut link, notifications).await.map_err(at_server)?
             }
@@ -178,17 +185,13 @@ fn set_promotion(link: &mut Link, promotion: Option<Promotion>) {
     }
 }
 
-/// Returns when a master of a cluster was promoted, or `None` if it was always a master. Fails if other clients may still use the
-/// former master.
+/// Returns when a master of a cluster was promoted, or `None` if it was always a master or has no `run_id`. Fails if
+/// other clients may still use the former master.
 async fn settled_promotion(
     part: &ClusterPart,
     link: &mut Link,
     notifications: &Notifications,
 ) -> Result<Option<Promotion>, String> {
-    if link.info_reply.is_none() {
-        let reason = "does not report its run_id, which a client of a Redis Cluster needs: grant +info";
-        return Err(reason.to_owned());
-    }
     let stored = link.promotion(notifications).await.map_err(HandshakeError::into_reason)?;
     let Some(identity) = link.promoted() else { return Ok(None) };
     let (promotion, reason) = match stored {
