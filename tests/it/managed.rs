@@ -1,7 +1,7 @@
 //! Managed services and proxies, imitated by real servers with blocked commands or changed replies. A client works, or names the cause.
 
 use futures::future::join_all;
-use redlock_quorum::{AcquireError, Diagnosis, Redlock, RestartProtection, Severity};
+use redlock_quorum::{AcquireError, ConnectError, Diagnosis, Redlock, RestartProtection, Severity};
 
 use crate::harness::process::free_port;
 use crate::harness::rewriter::{CLOSE, Rewriter};
@@ -216,4 +216,30 @@ async fn three_servers_with_run_id_0_have_three_votes() {
         until("three votes", async || redlock.diagnose().await.voting() == 3).await;
         use_only_plain_locks(&redlock).await;
     }
+}
+
+/// KeyDB with `active-replica yes` accepts writes, and so does its peer.
+#[tokio::test]
+async fn role_other_than_master_never_votes() {
+    const IN_INFO: &[(&str, &str)] = &[("role:master", "role:active-replica"), ("process_id", "pr")];
+    const IN_HELLO: &[(&str, &str)] = &[("master\r", "backup\r"), ("role:", "hide:")];
+    let server = Server::start().await;
+    for (rules, role) in [(IN_INFO, "active-replica"), (IN_HELLO, "backup")] {
+        let cause = format!("has the role {role}: only a master can vote");
+        let service = Rewriter::before(&server, rules).await;
+        match promptly(over([service.address()]).connect()).await {
+            Err(ConnectError::Unfit { nodes }) => assert_eq!(nodes[0].1, cause),
+            other => panic!("{other:?}"),
+        }
+        let redlock = over([service.address()]).connect_lazy().expect("valid settings");
+        promptly(redlock.mutex("job").try_acquire()).await.expect_err("no vote");
+        until("a finding", async || has_finding(&redlock.diagnose().await, Severity::Error, &cause)).await;
+    }
+}
+
+#[tokio::test]
+async fn hidden_role_grants_locks() {
+    let server = Server::start().await;
+    let service = Rewriter::before(&server, &[("role", "hide")]).await;
+    use_locks(&connect(service.address()).await).await;
 }

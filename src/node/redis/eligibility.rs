@@ -8,7 +8,7 @@
 //! | `run_id` | random, new for each process. ElastiCache Serverless always reports 0, which counts as missing |
 //! | `master_replid` | new after a start, a full synchronization or a promotion. Also on a healthy master: when its first replica attaches, and an hour after the last one has left |
 //! | `second_repl_offset` | -1, unless the server was promoted, or restarted from the RDB file of a master with replicas (since 7.0). An hour after the last replica has left, it is -1 again. Also -1 after an aborted synchronization, which empties the server, and a new first replica |
-//! | `role` | `master` or `slave`, changes at once. In `HELLO`: `master` or `replica`, missing at a Sentinel |
+//! | `role` | `master` or `slave`, changes at once. In `HELLO`: `master` or `replica`, missing at a Sentinel. KeyDB also has `active-replica` |
 //! | `redis_mode` | fixed for a process. In Valkey: `server_mode`. In `HELLO`: `mode` |
 //! | `uptime_in_seconds` | difference of two wall clock readings in whole seconds: up to one second too long, and wrong if the clock is set |
 //! | `aof_enabled` | 1 also during the first rewrite after `CONFIG SET appendonly yes`, when the file is not complete yet |

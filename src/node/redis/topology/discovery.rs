@@ -143,7 +143,7 @@ pub(crate) async fn establish(
     let has_other_masters = !master.is_only_one();
     let linked = async {
         let mut link = link_to(&server, timeouts, notifications).await.map_err(at_server)?;
-        if link.is_replica() {
+        if link.other_role().is_some() {
             return Err(at_server("is no longer the master".to_owned()));
         }
         let promotion = match &directory.lookup {
