@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use harness::rewriter::Rewriter;
+use harness::rewriter::{GARNET, Rewriter};
 use harness::{Cluster, Server, over, until};
 #[cfg(feature = "tls")]
 use redlock_quorum::NodeConfig;
@@ -258,4 +258,17 @@ async fn node_that_can_evict_keys_logs_a_warning() {
     reconnected(2).await;
     until("another warning", async || heard.with(&warning("volatile-ttl")) == 1).await;
     assert_eq!(heard.with("may evict"), 2, "{:#?}", heard.all());
+}
+
+#[tokio::test]
+async fn garnet_logs_one_warning() {
+    let heard = Heard::default();
+    let _listening = tracing::subscriber::set_default(heard.clone());
+    let server = Server::start().await;
+    let service = Rewriter::before(&server, GARNET).await;
+    let redlock = over([service.address()]).connect().await.expect("the server runs");
+    server.kill_clients().await;
+    until("a new connection", async || heard.with("connected again") == 1).await;
+    drop(redlock.mutex("a").acquire().await.expect("free"));
+    assert_eq!(heard.with("WARN node is Garnet"), 1, "{:#?}", heard.all());
 }

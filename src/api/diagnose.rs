@@ -8,7 +8,7 @@ use crate::node::{Facts, ServerInfo};
 use crate::protocol::fencing::marker::SharedConfig;
 use crate::protocol::report::{NodeReport, Report};
 use crate::protocol::settings::LockConfig;
-use crate::protocol::wire::Unknown;
+use crate::protocol::wire::{Refusal, Unknown};
 
 /// The state of all nodes, with problems and advice. Returned by [`Redlock::diagnose`](crate::Redlock::diagnose).
 ///
@@ -253,6 +253,10 @@ fn examine_info(
             format!("is now a {role}"),
             "correct the list of nodes: only independent masters can vote",
         );
+    }
+    if info.is_garnet {
+        const ADVICE: &str = "start it with --lua-transaction-mode, or two clients can hold the same lock; it never votes for fenced locks and elections";
+        found(Severity::Warning, Refusal::Garnet.to_string(), ADVICE);
     }
     if let Some(policy) = info.eviction_policy.as_deref().filter(|policy| *policy != "noeviction") {
         let (severity, limit) = match info.has_memory_limit {

@@ -113,6 +113,8 @@ impl Facts {
 pub(crate) struct ServerInfo {
     /// Kind and version, such as `redis 7.0.15`.
     pub version: Option<String>,
+    /// Whether the server is Garnet, whose scripts may not be atomic.
+    pub is_garnet: bool,
     /// `master`, or another role.
     pub role: Option<String>,
     /// Identifies the server process.

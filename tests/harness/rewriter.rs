@@ -14,6 +14,9 @@ pub const CLOSE: &str = "";
 /// Pairs of a string in a reply, and its replacement. Inside a bulk string, such as the reply to `INFO`, both need the same length.
 type Rules = &'static [(&'static str, &'static str)];
 
+/// Adds the field by which Garnet is recognised to `INFO`.
+pub const GARNET: Rules = &[("redis_git_sha1", "garnet_version")];
+
 /// If dropped, all connections end.
 pub struct Rewriter {
     address: SocketAddr,

@@ -4,7 +4,7 @@ use futures::future::join_all;
 use redlock_quorum::{AcquireError, ConnectError, Diagnosis, Redlock, RestartProtection, Severity};
 
 use crate::harness::process::free_port;
-use crate::harness::rewriter::{CLOSE, Rewriter};
+use crate::harness::rewriter::{CLOSE, GARNET, Rewriter};
 use crate::harness::{LONG_TTL, Server, over, owned, promptly, until};
 
 /// Starts a cluster with one master. `cluster` is its name for the command `CLUSTER`.
@@ -242,4 +242,28 @@ async fn hidden_role_grants_locks() {
     let server = Server::start().await;
     let service = Rewriter::before(&server, &[("role", "hide")]).await;
     use_locks(&connect(service.address()).await).await;
+}
+
+/// Garnet replies like this by default. The rest of each real error becomes part of the reply.
+#[tokio::test]
+async fn server_with_disabled_scripts_is_refused_at_connect() {
+    const DISABLED: &[(&str, &str)] =
+        &[("ERR unknown command", "ERR This instance has Lua scripting support disabled")];
+    let blocked = ["EVAL", "EVALSHA", "SCRIPT"].map(|command| ["--rename-command", command, ""]);
+    let server = Server::start_with(blocked.as_flattened()).await;
+    let service = Rewriter::before(&server, DISABLED).await;
+    let error = refusal(service.address()).await;
+    assert!(error.contains("has Lua scripts disabled") && error.contains("enable scripts"), "{error}");
+}
+
+#[tokio::test]
+async fn garnet_grants_only_plain_locks() {
+    let server = Server::start().await;
+    let service = Rewriter::before(&server, GARNET).await;
+    let redlock = connect(service.address()).await;
+    let error = use_only_plain_locks(&redlock).await;
+    assert!(error.contains("is Garnet") && error.contains("use Redis or Valkey"), "{error}");
+    let diagnosis = redlock.diagnose().await;
+    assert!(has_finding(&diagnosis, Severity::Warning, "is Garnet"), "{diagnosis:#}");
+    assert!(diagnosis.nodes()[0].server().is_some_and(|name| name.starts_with("garnet ")), "{diagnosis:#}");
 }

@@ -20,7 +20,7 @@
 //! | `db0`, `db1` .. | missing if the database is empty |
 //! | `maxmemory`, `maxmemory_policy` | current settings. A later `CONFIG SET` is noticed after the next connect |
 //! | `connected_slaves` | current number, including replicas that are still synchronizing |
-//! | `redis_version`, `valkey_version` | fixed. Valkey reports both |
+//! | `redis_version`, `valkey_version`, `garnet_version` | fixed. Valkey and Garnet also report the first |
 //! | `appendonly`, `appendfsync`, `no-appendfsync-on-rewrite` | current settings, from `CONFIG GET`. Missing if the user may not read them |
 
 use std::future::pending;
@@ -161,13 +161,13 @@ pub(super) fn server_info(
         Some(if matches!(&*text, "master" | "noeviction") { text } else { target.printable(&text) })
     };
     let number = |name: &str| info.get::<u64>(name);
-    let version = match told("valkey_version") {
-        Some(version) => Some(format!("valkey {version}")),
-        None => told("redis_version").map(|version| format!("redis {version}")),
-    };
+    let version = ["garnet", "valkey", "redis"]
+        .into_iter()
+        .find_map(|kind| Some(format!("{kind} {}", told(&format!("{kind}_version"))?)));
     let appendfsync = field(config, "appendfsync").map(|value| target.printable(&value));
     Ok(Box::new(ServerInfo {
         version,
+        is_garnet: told("garnet_version").is_some(),
         role: told("role"),
         run_id: run_id(&info).map(|id| target.printable(&id)),
         replication_id: told("master_replid"),

@@ -21,6 +21,7 @@ use super::transport::connection::{BadReply, MALFORMED, Writer};
 use super::transport::handshake::Link;
 use crate::clock::Clock;
 use crate::node::ReplySender;
+use crate::protocol::fencing::marker::VoteCheck;
 use crate::protocol::round::RoundId;
 use crate::protocol::session::{SentCommand, Session};
 use crate::protocol::time::Instant;
@@ -240,6 +241,7 @@ impl CommandPipeline {
     /// Returns why a command must not be sent to this server.
     fn refusal_of(&self, command: &Command, now: Instant) -> Option<Refusal> {
         match command {
+            _ if self.link.is_garnet && command.vote_check() != VoteCheck::ByClient => Some(Refusal::Garnet),
             // These commands compare the server's `run_id`, which is unknown here.
             Command::CheckMarker { .. } | Command::AllowVoting { .. } | Command::Propose { .. }
                 if self.link.run_id.is_none() =>

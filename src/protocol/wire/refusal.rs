@@ -106,6 +106,8 @@ pub enum Refusal {
     Unsettled,
     /// The server may evict a held lock to free memory.
     Evicts,
+    /// The server is Garnet, whose scripts may not be atomic.
+    Garnet,
     /// The server is sharded, and refuses a command with keys in several hash slots.
     Cluster,
     /// Another server of the Redis Cluster has the key.
@@ -136,6 +138,7 @@ impl Refusal {
             | Refusal::WrongType
             | Refusal::OtherRules(_)
             | Refusal::Evicts
+            | Refusal::Garnet
             | Refusal::NoRunId
             | Refusal::Cluster
             | Refusal::ReadOnlyClient
@@ -176,6 +179,7 @@ impl Refusal {
             }
             Refusal::Unsettled => "try again after 2 s; to avoid this wait, grant +info",
             Refusal::Evicts => "set maxmemory-policy to noeviction",
+            Refusal::Garnet => "use Redis or Valkey for fenced locks and elections",
             Refusal::Cluster => {
                 "stop all clients, and give them a namespace with a hash tag, such as {redlock}"
             }
@@ -237,6 +241,7 @@ impl fmt::Display for Refusal {
             }
             Refusal::Unsettled => "reports no run_id, so it may have just replaced another master",
             Refusal::Evicts => "may evict locks: maxmemory-policy is not noeviction",
+            Refusal::Garnet => "is Garnet, whose scripts may not be atomic",
             Refusal::Cluster => {
                 "CROSSSLOT: the server is sharded, and the keys of this lock are in several hash slots"
             }
