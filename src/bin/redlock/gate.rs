@@ -1,14 +1,10 @@
 //! The gate of a reader-writer lock. Its holder blocks the others, even if the lock itself is free.
 
-use std::cell::Cell;
 use std::fmt;
-use std::time::Duration;
 
 use redlock_quorum::{Inspection, Mutex, Redlock};
-use rustix::process::Signal;
 
 use crate::messages::printable;
-use crate::signals::{Signals, end_by};
 
 pub(crate) struct Gate {
     pub(crate) lock: Mutex,
@@ -33,29 +29,4 @@ impl fmt::Display for Gate {
             printable(self.state.holder().unwrap_or_default())
         )
     }
-}
-
-/// Runs a reader or a writer. While it waits, a signal ends this process as usual, but only after the release of the gate.
-pub(crate) async fn release_on_signal<T>(
-    redlock: &Redlock,
-    has_started: &Cell<bool>,
-    run: impl Future<Output = T>,
-) -> T {
-    let mut signals = Signals::new();
-    let interrupted = async {
-        loop {
-            let signal = signals.next().await;
-            if signal != Signal::CHILD && !has_started.get() {
-                return signal;
-            }
-        }
-    };
-    let signal = tokio::select! {
-        biased;
-        signal = interrupted => signal,
-        result = run => return result,
-    };
-    redlock.shutdown(Duration::from_secs(1)).await;
-    end_by(signal);
-    std::process::exit(128 + signal.as_raw())
 }

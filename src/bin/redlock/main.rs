@@ -330,7 +330,7 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             let run = run_with_lock(kind.lock(&redlock, name), limit.left(), work);
             let run = async {
                 if kind.read || kind.write {
-                    gate::release_on_signal(&redlock, &has_started, run).await
+                    signals::release_on_signal(&redlock, &has_started, run).await
                 } else {
                     run.await
                 }

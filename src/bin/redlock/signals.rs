@@ -1,9 +1,12 @@
 //! The signals that this command passes on to the program.
 
+use std::cell::Cell;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use futures::future::select_all;
+use redlock_quorum::Redlock;
 use rustix::process::Signal;
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
@@ -36,6 +39,31 @@ pub(crate) fn handle(kind: Signal) -> Stream {
 pub(crate) fn end_by(kind: Signal) {
     // A program that replaces this process does not inherit its handlers.
     let _ = Command::new("sh").args(["-c", &format!("kill -{} $$", kind.as_raw())]).exec();
+}
+
+/// Runs a reader or a writer. While it waits, a signal ends this process as usual, but only after the release of the gate.
+pub(crate) async fn release_on_signal<T>(
+    redlock: &Redlock,
+    has_started: &Cell<bool>,
+    run: impl Future<Output = T>,
+) -> T {
+    let mut signals = Signals::new();
+    let interrupted = async {
+        loop {
+            let signal = signals.next().await;
+            if signal != Signal::CHILD && !has_started.get() {
+                return signal;
+            }
+        }
+    };
+    let signal = tokio::select! {
+        biased;
+        signal = interrupted => signal,
+        result = run => return result,
+    };
+    redlock.shutdown(Duration::from_secs(1)).await;
+    end_by(signal);
+    std::process::exit(128 + signal.as_raw())
 }
 
 /// A bit for each ignored signal. Only known on Linux.
