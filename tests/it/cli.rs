@@ -1,11 +1,13 @@
 //! The command `redlock`, with real servers and real processes.
 
+mod signals;
+
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::{join, join_all};
@@ -45,6 +47,11 @@ async fn run_for(bound: Duration, cluster: &Cluster, arguments: &[&str]) -> (i32
         soon(bound, spawn_blocking(move || command.output())).await.expect("no panic").expect("started");
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
     (output.status.code().expect("an exit code"), text(output.stdout), text(output.stderr))
+}
+
+/// Returns the exit status of a command, and what it has written to its pipes.
+async fn output_of(command: Child) -> Output {
+    promptly(spawn_blocking(move || command.wait_with_output())).await.expect("no panic").expect("started")
 }
 
 #[tokio::test]

@@ -321,21 +321,12 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             if program.verbose {
                 permits::explain(&redlock, name, kind.at_most).await;
             }
-            let has_started = Cell::new(false);
             let work = |lock: LockHandle| {
-                has_started.set(true);
                 let token = lock.fencing_token().map(|token| token.as_u64().to_string());
                 program.run_locked(&redlock, lock, Variables { name: name.clone(), slot: None, token })
             };
             let run = run_with_lock(kind.lock(&redlock, name), limit.left(), work);
-            let run = async {
-                if kind.read || kind.write {
-                    signals::release_on_signal(&redlock, &has_started, run).await
-                } else {
-                    run.await
-                }
-            };
-            match explain(&redlock, program, run).await {
+            match program.supervise(&redlock, run).await {
                 Ok(Some(ended)) => Ok(ended.exit_code()),
                 Ok(None) | Err(RunError::Acquire(AcquireError::Held(_))) => {
                     let name = printable(name);
@@ -356,7 +347,7 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             let work = async |lock| {
                 program.run_locked(&redlock, lock, job_options.variables(name)).await.into_result()
             };
-            match explain(&redlock, program, job.clone().run(work)).await {
+            match program.supervise(&redlock, job.clone().run(work)).await {
                 Ok(outcome) => {
                     job_options.explain(&outcome, &job, program.verbose).await;
                     Ok(match outcome {
@@ -522,6 +513,11 @@ impl Verb {
 }
 
 impl ProgramOptions {
+    /// Awaits a call that acquires a lock and runs the program. Meanwhile, explains the wait and handles signals.
+    async fn supervise<T>(&self, redlock: &Redlock, run: impl Future<Output = T>) -> T {
+        signals::release_on_signal(redlock, &self.has_started, explain(redlock, self, run)).await
+    }
+
     async fn run_locked(&self, redlock: &Redlock, lock: LockHandle, variables: Variables) -> Ended {
         let ended = self.run(Some(lock), variables).await;
         if matches!(ended, Ended::Lost) {

@@ -1,4 +1,4 @@
-//! The signals that this command passes on to the program.
+//! The signals that this command passes on to the program, and their effect before the program starts.
 
 use std::cell::Cell;
 use std::os::unix::process::CommandExt;
@@ -41,7 +41,8 @@ pub(crate) fn end_by(kind: Signal) {
     let _ = Command::new("sh").args(["-c", &format!("kill -{} $$", kind.as_raw())]).exec();
 }
 
-/// Runs a reader or a writer. While it waits, a signal ends this process as usual, but only after the release of the gate.
+/// Until the program has started, a signal ends this process as usual, but only after the release of its keys. A waiter can have a gate,
+/// the lock of its slot, or the keys of an attempt whose replies have not arrived yet.
 pub(crate) async fn release_on_signal<T>(
     redlock: &Redlock,
     has_started: &Cell<bool>,
