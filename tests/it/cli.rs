@@ -49,6 +49,16 @@ async fn run_for(bound: Duration, cluster: &Cluster, arguments: &[&str]) -> (i32
     (output.status.code().expect("an exit code"), text(output.stdout), text(output.stderr))
 }
 
+/// Runs a line in bash, where `redlock` is the command. Returns like [`run`].
+async fn bash(cluster: &Cluster, line: &str) -> (i32, String, String) {
+    let (mut shell, command) = (tokio::process::Command::new("bash"), redlock(cluster));
+    shell.arg("-c").arg(format!(r#"c=("$@"); redlock() {{ "${{c[@]}}" "$@"; }}; {line}"#)).arg("bash");
+    shell.arg(command.get_program()).args(command.get_args()).stdin(Stdio::null());
+    let output = promptly(shell.output()).await.expect("started");
+    let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
+    (output.status.code().expect("an exit code"), text(output.stdout), text(output.stderr))
+}
+
 /// Returns the exit status of a command, and what it has written to its pipes.
 async fn output_of(command: Child) -> Output {
     promptly(spawn_blocking(move || command.wait_with_output())).await.expect("no panic").expect("started")

@@ -6,6 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
 
+use futures::FutureExt;
 use redlock_quorum::LockHandle;
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
@@ -44,6 +45,8 @@ pub(crate) struct Limits {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ended {
     ByItself(ExitStatus),
+    /// It ended after this command had got TERM or INT, so it may not have finished its work.
+    Interrupted(ExitStatus),
     /// We stopped it.
     Stopped,
     /// We stopped it, because the lock cannot be renewed.
@@ -55,7 +58,7 @@ pub(crate) enum Ended {
 impl Ended {
     pub(crate) fn exit_code(self) -> ExitCode {
         match self {
-            Ended::ByItself(status) => exit_code(status),
+            Ended::ByItself(status) | Ended::Interrupted(status) => exit_code(status),
             Ended::Stopped | Ended::Lost => ExitCode::from(EXIT_STOPPED),
             Ended::NotStarted(code) => ExitCode::from(code),
         }
@@ -64,7 +67,7 @@ impl Ended {
     /// Returns `Ok` if the program was successful.
     pub(crate) fn into_result(self) -> Result<Ended, Ended> {
         match self {
-            Ended::ByItself(status) if status.success() => Ok(self),
+            Ended::ByItself(status) | Ended::Interrupted(status) if status.success() => Ok(self),
             _ => Err(self),
         }
     }
@@ -102,7 +105,7 @@ pub(crate) async fn run(program: &Program<'_>, lock: Option<&LockHandle>, limits
     let after = |time: Duration| Instant::now() + time.min(FOREVER);
     let stop_at = after(limits.max_time.unwrap_or(FOREVER));
     let mut kill_at = after(FOREVER);
-    let mut needs_terminal = false;
+    let (mut needs_terminal, mut is_interrupted) = (false, false);
     let (mut is_stopping, mut is_killed, mut is_lost) = (false, false, false);
     let ended = loop {
         group.set_deadline(until_deadline());
@@ -155,7 +158,8 @@ pub(crate) async fn run(program: &Program<'_>, lock: Option<&LockHandle>, limits
                 }
                 kind => {
                     group.signal(kind);
-                    if matches!(kind, Signal::TERM | Signal::INT) {
+                    if asks_to_stop(kind) {
+                        is_interrupted = true;
                         kill_at = kill_at.min(after(limits.grace));
                     }
                 }
@@ -163,6 +167,10 @@ pub(crate) async fn run(program: &Program<'_>, lock: Option<&LockHandle>, limits
             () = sleep_until(check_at) => {}
         }
     };
+    // systemd signals all processes of a service at once, so the program can end before this command has seen its own signal.
+    while let Some(kind) = signals.next().now_or_never() {
+        is_interrupted |= asks_to_stop(kind);
+    }
     let left_behind = if is_killed { Vec::new() } else { group.processes() };
     drop(group);
     let had_terminal = borrowed.take().is_some();
@@ -174,10 +182,15 @@ pub(crate) async fn run(program: &Program<'_>, lock: Option<&LockHandle>, limits
         terminal::interrupt_script(had_terminal);
     }
     match ended {
+        Ok(status) if !is_stopping && is_interrupted => Ended::Interrupted(status),
         Ok(status) if !is_stopping => Ended::ByItself(status),
         _ if is_lost => Ended::Lost,
         _ => Ended::Stopped,
     }
+}
+
+fn asks_to_stop(kind: Signal) -> bool {
+    matches!(kind, Signal::TERM | Signal::INT)
 }
 
 fn start(program: &Program<'_>, group: Pid, is_interactive: bool) -> std::io::Result<Child> {

@@ -1,6 +1,6 @@
 //! Jobs that run once for each slot.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use redlock_quorum::{JobStatus, Once, OnceJob, Redlock, Skipped};
@@ -51,6 +51,16 @@ impl JobOptions {
         }
     }
 
+    /// Returns the name of the lock of the present slot. Unlike [`OnceJob::inspect`], it does not need the servers.
+    pub(crate) fn lock_name(&self, name: &str) -> String {
+        let slot = match self.slot.every {
+            Some(period) if period > LONGEST_UTC_PERIOD => local_period(period),
+            Some(period) => utc_period(period),
+            None => self.slot.slot.clone().unwrap_or_default(),
+        };
+        format!("once:{}:{slot}", escape(name))
+    }
+
     pub(crate) fn job(&self, redlock: &Redlock, name: &str) -> OnceJob {
         let mut job = redlock.once(name);
         job = match (self.slot.every, &self.slot.slot) {
@@ -86,9 +96,25 @@ impl JobOptions {
         }
     }
 
-    /// Prints why the program did not run, or may run again.
-    pub(crate) async fn explain(&self, outcome: &Once<Result<Ended, Ended>>, job: &OnceJob, verbose: bool) {
+    /// Prints why the program did not run, may run again, or will not run again. `lock` belongs to the slot in which the call began.
+    pub(crate) async fn explain(
+        &self,
+        outcome: &Once<Result<Ended, Ended>>,
+        job: &OnceJob,
+        lock: &str,
+        verbose: bool,
+    ) {
+        let recorded = |reason: &str| {
+            warn(format_args!(
+                "the program was asked to stop and may not have finished, but the job is recorded as done, because {reason}. To run it again: redlock release {}",
+                shell_word(lock.as_bytes())
+            ));
+        };
         match outcome {
+            Once::Ran(Ok(Ended::Interrupted(_)) | Err(Ended::Interrupted(_))) if self.at_most_once => {
+                recorded("of --at-most-once");
+            }
+            Once::Ran(Ok(Ended::Interrupted(_))) => recorded("the exit code was 0"),
             Once::Ran(_) => {}
             Once::NotRecorded(_) => {
                 warn("too few servers recorded the success, so another machine may run it again");
@@ -124,6 +150,18 @@ fn local_period(period: Duration) -> String {
     let now = jiff::ZonedDateTime::now();
     let seconds = now.timestamp().as_second() + i64::from(now.offset().seconds()) + 30;
     (seconds.unsigned_abs() / period.as_secs()).to_string()
+}
+
+/// Returns the slot that [`OnceJob::every`] uses now. It is part of the data format, so it cannot change.
+fn utc_period(period: Duration) -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let ahead = Duration::from_secs(30).min(period / 2);
+    ((now + ahead).as_nanos() / period.as_nanos().max(1)).to_string()
+}
+
+/// Returns the name of a job as it appears in the names of its locks.
+fn escape(job: &str) -> String {
+    job.replace('%', "%25").replace(':', "%3A")
 }
 
 /// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`.

@@ -230,6 +230,8 @@ Exit codes:
   126  the program cannot be executed
   127  the program was not found
 'once' exits with 0 if another machine runs the program or has run it.
+It records the job as done if the program exits with 0, even after TERM or INT.
+To stop early without a record, exit with another code.
 
 The program:
   gets the name of the lock in REDLOCK_NAME, and the text of --slot in REDLOCK_SLOT
@@ -340,16 +342,16 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             }
         }
         Verb::Once { name, job: job_options, program } => {
-            let job = job_options.job(&redlock, name);
             if program.verbose {
-                job_options.explain_wait(&redlock, &job).await;
+                job_options.explain_wait(&redlock, &job_options.job(&redlock, name)).await;
             }
+            let (job, lock) = (job_options.job(&redlock, name), job_options.lock_name(name));
             let work = async |lock| {
                 program.run_locked(&redlock, lock, job_options.variables(name)).await.into_result()
             };
             match program.supervise(&redlock, job.clone().run(work)).await {
                 Ok(outcome) => {
-                    job_options.explain(&outcome, &job, program.verbose).await;
+                    job_options.explain(&outcome, &job, &lock, program.verbose).await;
                     Ok(match outcome {
                         Once::Ran(Ok(ended) | Err(ended)) | Once::NotRecorded(Ok(ended) | Err(ended)) => {
                             ended.exit_code()

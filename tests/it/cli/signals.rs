@@ -1,13 +1,13 @@
 //! Signals to a command that waits for its lock, and to one that runs a job.
 
 use std::os::unix::process::ExitStatusExt;
-use std::process::Command;
-use std::time::Duration;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{output_of, redlock, run};
+use super::{bash, group_of_program, output_of, redlock, run};
 use crate::harness::proxy::{Direction, Proxy};
 use crate::harness::{Cluster, until};
 
@@ -59,4 +59,49 @@ async fn job_that_is_signalled_behind_an_earlier_run_frees_its_slot() {
     kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
     assert_eq!(output_of(command).await.status.signal(), Some(Signal::TERM.as_raw()));
     assert_eq!(server.keys().await, ["redlock:once:a"]);
+}
+
+/// Starts a job whose program exits with `code` at a signal.
+async fn start_job(cluster: &Cluster, options: &[&str], code: &str) -> Child {
+    const PROGRAM: &str = "trap 'exit $0' TERM INT HUP; echo $$; while :; do sleep 0.01; done";
+    let mut command = redlock(cluster);
+    command.arg("once").args(options).args(["--", "sh", "-c", PROGRAM, code]);
+    let mut command = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
+    group_of_program(&mut command).await;
+    command
+}
+
+/// Runs the command that a message gives. Returns whether it has deleted the record of a job.
+async fn follow_advice(cluster: &Cluster, message: &[u8]) -> bool {
+    let message = String::from_utf8_lossy(message);
+    let Some((_, advice)) = message.split_once("To run it again: ") else { return false };
+    let (_, output, error) = bash(cluster, &format!("{} --yes", advice.trim())).await;
+    assert!(output.contains("can run again"), "{message}{output}{error}");
+    true
+}
+
+#[tokio::test]
+async fn job_recorded_after_a_signal_names_its_release_command() {
+    let cluster = Cluster::start(1).await;
+    let seconds = || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
+    for (options, signal, code, is_told) in [
+        (&["50% a:b", "--slot", "v'1"][..], Signal::TERM, "0", true),
+        (&["b", "--every", "1d", "--no-overlap"], Signal::INT, "0", true),
+        (&["c", "--every", "1s"], Signal::TERM, "0", true),
+        (&["d", "--slot", "1", "--at-most-once"], Signal::TERM, "1", true),
+        (&["e", "--slot", "1"], Signal::TERM, "1", false),
+        (&["f", "--slot", "1"], Signal::HUP, "0", false),
+    ] {
+        let command = start_job(&cluster, options, code).await;
+        if options.contains(&"1s") {
+            let started = seconds();
+            until("a later period", async || seconds() > started + 1).await;
+        }
+        kill_process(Pid::from_child(&command), signal).expect("it runs");
+        let output = output_of(command).await;
+        assert_eq!(output.status.code(), code.parse().ok(), "{options:?}");
+        assert_eq!(follow_advice(&cluster, &output.stderr).await, is_told, "{options:?}: {output:?}");
+    }
+    // The documented way to stop without a record.
+    assert_eq!(run(&cluster, &["once", "e", "--slot", "1", "--", "echo", "ran"]).await.1, "ran\n");
 }
