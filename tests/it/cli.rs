@@ -1,5 +1,6 @@
 //! The command `redlock`, with real servers and real processes.
 
+mod nested;
 mod signals;
 
 use std::ffi::OsStr;

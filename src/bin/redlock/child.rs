@@ -95,7 +95,7 @@ pub(crate) async fn run(program: &Program<'_>, lock: Option<&LockHandle>, limits
     };
     group.set_deadline(until_deadline());
     let is_interactive = terminal::lend(group.id());
-    let mut child = match start(program, group.id(), is_interactive) {
+    let mut child = match start(program, &group, is_interactive) {
         Ok(child) => child,
         Err(error) => return not_started(&program.words[0].to_string_lossy(), &error),
     };
@@ -193,7 +193,7 @@ fn asks_to_stop(kind: Signal) -> bool {
     matches!(kind, Signal::TERM | Signal::INT)
 }
 
-fn start(program: &Program<'_>, group: Pid, is_interactive: bool) -> std::io::Result<Child> {
+fn start(program: &Program<'_>, group: &ProcessGroup, is_interactive: bool) -> std::io::Result<Child> {
     let mut command = Command::new(&program.words[0]);
     command.args(&program.words[1..]);
     let Variables { name, slot, token } = &program.variables;
@@ -208,7 +208,8 @@ fn start(program: &Program<'_>, group: Pid, is_interactive: bool) -> std::io::Re
     if !is_interactive && !terminal::is_available() && std::io::stdin().is_terminal() {
         command.stdin(Stdio::null());
     }
-    command.process_group(group.as_raw_nonzero().get()).kill_on_drop(true).spawn()
+    group.adopt(command.as_std_mut());
+    command.kill_on_drop(true).spawn()
 }
 
 fn not_started(name: &str, error: &std::io::Error) -> Ended {

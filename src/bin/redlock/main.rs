@@ -13,6 +13,7 @@ mod messages;
 mod names;
 mod operator;
 mod permits;
+mod processes;
 mod settings;
 mod signals;
 mod terminal;
@@ -238,7 +239,8 @@ The program:
   gets the signals TERM, INT, HUP, QUIT, USR1 and USR2 that this command gets
   gets TERM if the lock cannot be renewed, and has a quarter of the ttl to end
   can read from the terminal, unless this command runs in the background
-When it ends, the processes that it has started are killed. Daemons continue.";
+When it ends, the processes that it has started are killed. Daemons continue.
+It can be another 'redlock run' or 'redlock once', if REDLOCK_PIDS is passed on.";
 
 const LIST_HELP: &str = "\
 'redlock status NAME' shows the details of a lock, and 'redlock release NAME' deletes it.

@@ -1,6 +1,9 @@
 //! The watchdog is a second process that knows when the lock expires. If the main process is killed or stopped, the watchdog ends the program in time.
 //!
 //! The watchdog leads the process group of the program. All processes that the program starts are in this group, unless they leave it.
+//!
+//! If the program is another `redlock`, or starts one, the inner program has its own group, which the outer command does not signal. So
+//! the watchdog of a nested command kills its group as soon as that command dies, and the outer command waits for this before its release.
 
 use std::io::{BufRead, Read, Write};
 use std::os::unix::process::CommandExt;
@@ -12,10 +15,17 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_current_process_group, kill_process_group, test_kill_process_group};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::processes::Process;
 use crate::signals::{FORWARDED, handle};
 
 /// The first argument of the watchdog.
 const WATCHDOG: &str = "__watchdog";
+
+/// The variable with the process ids of all commands that a process runs under, from the outermost to the innermost.
+const PIDS: &str = "REDLOCK_PIDS";
+
+/// How long a command waits for the programs of nested commands. One that has left the process group is not killed, and may never end.
+const MAX_NESTED_WAIT: Duration = Duration::from_secs(2);
 
 /// The process group of the program. A drop kills all its processes, also those that the program has left behind.
 pub(crate) struct ProcessGroup {
@@ -25,6 +35,7 @@ pub(crate) struct ProcessGroup {
     id: Pid,
     /// Some programs, such as `timeout`, start a group of their own. It has the id of the program.
     program: Option<Pid>,
+    deadline: Duration,
 }
 
 impl ProcessGroup {
@@ -32,11 +43,16 @@ impl ProcessGroup {
     pub(crate) fn start(grace: Duration) -> std::io::Result<Self> {
         let mut command = this_command()?;
         command.args([WATCHDOG, &grace.as_millis().to_string()]).process_group(0).stdin(Stdio::piped());
-        let mut watchdog = command.stdout(Stdio::piped()).spawn()?;
+        let mut watchdog = command.env(PIDS, pids()).stdout(Stdio::piped()).spawn()?;
         watchdog.stdout.take().expect("a pipe").read_exact(&mut [0])?;
         let deadlines = watchdog.stdin.take().expect("a pipe");
         let id = Pid::from_child(&watchdog);
-        Ok(ProcessGroup { watchdog, deadlines, id, program: None })
+        Ok(ProcessGroup { watchdog, deadlines, id, program: None, deadline: now() })
+    }
+
+    /// Lets a program start in this group.
+    pub(crate) fn adopt(&self, program: &mut Command) {
+        program.process_group(self.id.as_raw_nonzero().get()).env(PIDS, pids());
     }
 
     /// Must be called when the program has started, before the next deadline is set.
@@ -50,9 +66,10 @@ impl ProcessGroup {
 
     /// Tells the watchdog when the last process must have ended.
     pub(crate) fn set_deadline(&mut self, remaining: Duration) {
+        self.deadline = now() + remaining;
         // If the watchdog has died, this process still ends the group.
         let program = Pid::as_raw(self.program);
-        let _ = writeln!(self.deadlines, "{} {program}", (now() + remaining).as_millis());
+        let _ = writeln!(self.deadlines, "{} {program}", self.deadline.as_millis());
     }
 
     pub(crate) fn signal(&self, kind: Signal) {
@@ -63,20 +80,21 @@ impl ProcessGroup {
 
     /// Returns the names of the processes that still run, except the watchdog. Only known on Linux.
     pub(crate) fn processes(&self) -> Vec<String> {
-        let Ok(processes) = std::fs::read_dir("/proc") else { return Vec::new() };
-        let groups: Vec<_> = self.groups().map(|group| group.as_raw_nonzero().to_string()).collect();
-        let name_of = |id: &str| {
-            let state = std::fs::read(format!("/proc/{id}/stat")).ok()?;
-            let state = String::from_utf8_lossy(&state).into_owned();
-            // For example `4711 (sleep) S 1 4710 ..`: the name, the state, the parent and the group. The name can contain anything.
-            let (name, fields) = state.rsplit_once(") ")?;
-            let fields: Vec<_> = fields.split(' ').take(3).collect();
-            let is_ours = groups.iter().any(|group| group == fields[2]) && !matches!(fields[0], "Z" | "X");
-            is_ours.then(|| format!("{} (process {id})", name.split_once('(').unwrap_or_default().1))
+        let is_ours = |process: &Process| {
+            process.id != self.id.as_raw_nonzero().get() && self.groups().any(|group| process.is_in(group))
         };
-        let ids = processes.filter_map(|process| process.ok()?.file_name().into_string().ok());
-        let is_other = |id: &String| *id != self.watchdog.id().to_string();
-        ids.filter(is_other).filter_map(|id| name_of(&id)).collect()
+        let processes = Process::of_session().into_iter().filter(is_ours);
+        processes.map(|process| format!("{} (process {})", process.name, process.id)).collect()
+    }
+
+    /// Waits until the watchdogs of nested commands have killed their programs. Only possible on Linux.
+    fn wait_for_nested(&self) {
+        // The lock is not renewed meanwhile, and must stay valid for the release.
+        let end = now() + MAX_NESTED_WAIT.min(self.deadline.saturating_sub(now()) / 2);
+        let nested = format!("{PIDS}={} ", pids());
+        while now() < end && Process::of_session().iter().any(|process| process.has_variable(&nested)) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     fn groups(&self) -> impl Iterator<Item = Pid> {
@@ -88,6 +106,7 @@ impl Drop for ProcessGroup {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
         let _ = self.watchdog.wait();
+        self.wait_for_nested();
         // A killed process first finishes its current system call, for example a write. The lock must not be released before that.
         // Limited, because the group also contains ended processes if the system does not remove them.
         for _ in 0..200 {
@@ -97,6 +116,12 @@ impl Drop for ProcessGroup {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
+}
+
+/// Returns the value of [`PIDS`] for the watchdog and the program.
+fn pids() -> String {
+    let outer = std::env::var(PIDS).unwrap_or_default();
+    format!("{outer} {}", std::process::id()).trim_start().to_owned()
 }
 
 /// Returns a command that starts this program again.
@@ -152,6 +177,7 @@ pub(crate) fn run() -> Option<ExitCode> {
     };
     // Without a first deadline, the program has not started.
     let (mut deadline, mut program) = read(deadlines.recv().ok()?)?;
+    let is_nested = std::env::var(PIDS).is_ok_and(|pids| pids.contains(' '));
     let mut has_asked = false;
     loop {
         let next = if has_asked { deadline } else { deadline.saturating_sub(grace) };
@@ -163,6 +189,8 @@ pub(crate) fn run() -> Option<ExitCode> {
                 signal_all(program, Signal::TERM);
             }
             Err(RecvTimeoutError::Timeout) => break,
+            // The main process has died. The outer command may have killed it, so the outer lock has no time left.
+            Err(RecvTimeoutError::Disconnected) if is_nested => break,
             // The main process has died.
             Err(RecvTimeoutError::Disconnected) => {
                 signal_all(program, Signal::TERM);
