@@ -2,6 +2,7 @@
 
 mod nested;
 mod signals;
+mod unreachable;
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};

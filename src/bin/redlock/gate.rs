@@ -18,6 +18,11 @@ impl Gate {
         let state = lock.inspect().await.ok()?;
         matches!(state.metadata(), Some("read" | "write")).then_some(Gate { lock, state })
     }
+
+    /// Returns the state of the gate if a writer has it.
+    pub(crate) fn writer(&self) -> Option<&Inspection> {
+        Some(&self.state).filter(|state| state.metadata() == Some("write"))
+    }
 }
 
 impl fmt::Display for Gate {

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::Args;
 use redlock_quorum::{JobStatus, Once, OnceJob, Redlock, Skipped};
 
+use crate::EXIT_HELD;
 use crate::child::{Ended, Variables};
 use crate::messages::{printable, shell_word, warn};
 use crate::settings::{is_unexpanded, name, period};
@@ -59,6 +60,17 @@ impl JobOptions {
             None => self.slot.slot.clone().unwrap_or_default(),
         };
         format!("once:{}:{slot}", escape(name))
+    }
+
+    /// Returns the locks whose holder would keep this job from starting. A job that waits goes on only when it has the lock of its slot.
+    pub(crate) fn conflicts(&self, name: &str) -> impl Iterator<Item = String> {
+        let shared = self.no_overlap.then(|| format!("once:{}", escape(name)));
+        (!self.wait).then(|| self.lock_name(name)).into_iter().chain(shared)
+    }
+
+    /// With `--wait`, the code 0 would mean that the job is done.
+    pub(crate) fn conflict_exit_code(&self) -> u8 {
+        if self.wait { EXIT_HELD } else { 0 }
     }
 
     pub(crate) fn job(&self, redlock: &Redlock, name: &str) -> OnceJob {

@@ -15,18 +15,21 @@ mod operator;
 mod permits;
 mod processes;
 mod settings;
+mod sighting;
 mod signals;
 mod terminal;
 mod watchdog;
 
 use std::cell::Cell;
 use std::ffi::OsString;
+use std::future::pending;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use futures::future::join_all;
 use redlock_quorum::{
     AcquireError, AnyLock, ConnectError, Diagnosis, Inspection, JobStatus, LockHandle, Once, Redlock,
     RunError,
@@ -38,6 +41,7 @@ use crate::connect::{TimeLimit, connect, explain};
 use crate::jobs::{JobOptions, done_since, job_of};
 use crate::messages::{print, printable, warn};
 use crate::settings::{ConnectionOptions, duration, is_unexpanded, job_name, name};
+use crate::sighting::Sighting;
 
 /// The exit code if another client holds the lock.
 const EXIT_HELD: u8 = 75;
@@ -200,7 +204,7 @@ struct ProgramOptions {
     /// How long the program may continue after the signal TERM or INT. Then it is killed
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     grace: Duration,
-    /// What to do if too few servers answer at the start: fail, or run the program without a lock
+    /// What to do if too few servers answer: fail, or run the program without a lock. It does not run beside a holder that was just seen
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = IfUnreachable::Fail)]
     if_unreachable: IfUnreachable,
     /// Print who holds the lock, how long the wait was, and why the program does not run
@@ -211,6 +215,8 @@ struct ProgramOptions {
     /// Whether the wait for the lock is over.
     #[arg(skip)]
     has_started: Cell<bool>,
+    #[arg(skip)]
+    sighting: Sighting,
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     program: Vec<OsString>,
@@ -330,7 +336,8 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
                 program.run_locked(&redlock, lock, Variables { name: name.clone(), slot: None, token })
             };
             let run = run_with_lock(kind.lock(&redlock, name), limit.left(), work);
-            match program.supervise(&redlock, run).await {
+            let watch = program.sighting.watch(&redlock, name, kind, &program.has_started);
+            match program.supervise(&redlock, watch, run).await {
                 Ok(Some(ended)) => Ok(ended.exit_code()),
                 Ok(None) | Err(RunError::Acquire(AcquireError::Held(_))) => {
                     let name = printable(name);
@@ -351,7 +358,10 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             let work = async |lock| {
                 program.run_locked(&redlock, lock, job_options.variables(name)).await.into_result()
             };
-            match program.supervise(&redlock, job.clone().run(work)).await {
+            let watch = join_all(
+                job_options.conflicts(name).map(async |lock| program.sighting.look(&redlock, &lock).await),
+            );
+            match program.supervise(&redlock, watch, job.clone().run(work)).await {
                 Ok(outcome) => {
                     job_options.explain(&outcome, &job, &lock, program.verbose).await;
                     Ok(match outcome {
@@ -496,11 +506,27 @@ impl Verb {
                 Ok(ExitCode::from(EXIT_STOPPED))
             }
             RunError::Acquire(error @ AcquireError::NoQuorum(_)) => {
+                if let Some(code) = self.recent_conflict() {
+                    warn(format_args!(
+                        "not run, because another client was seen with the lock, and may still hold it: {error}"
+                    ));
+                    return Ok(ExitCode::from(code));
+                }
                 let ended = self.run_without_lock(&format!("{error}")).await;
                 ended.map(Ended::exit_code).ok_or_else(|| error.into())
             }
             error => Err(error.into()),
         }
+    }
+
+    /// Returns the conflict exit code, if the servers have shown a holder whose lock may still be valid.
+    fn recent_conflict(&self) -> Option<u8> {
+        let (program, code) = match self {
+            Verb::Run { program, conflict_exit_code, .. } => (program, *conflict_exit_code),
+            Verb::Once { program, job, .. } => (program, job.conflict_exit_code()),
+            _ => return None,
+        };
+        program.sighting.may_be_valid().then_some(code)
     }
 
     /// Runs the program without a lock, if `--if-unreachable run` allows it.
@@ -517,8 +543,22 @@ impl Verb {
 }
 
 impl ProgramOptions {
-    /// Awaits a call that acquires a lock and runs the program. Meanwhile, explains the wait and handles signals.
-    async fn supervise<T>(&self, redlock: &Redlock, run: impl Future<Output = T>) -> T {
+    /// Awaits a call that acquires a lock and runs the program. Meanwhile, explains the wait and handles signals. `watch` updates the
+    /// sighting, and runs only if the program may start without a lock.
+    async fn supervise<T>(&self, redlock: &Redlock, watch: impl Future, run: impl Future<Output = T>) -> T {
+        let watch = async {
+            if self.if_unreachable == IfUnreachable::Run {
+                watch.await;
+            }
+            pending().await
+        };
+        let run = async {
+            tokio::select! {
+                biased;
+                never = watch => never,
+                result = run => result,
+            }
+        };
         signals::release_on_signal(redlock, &self.has_started, explain(redlock, self, run)).await
     }
 
