@@ -1,5 +1,6 @@
 //! The command `redlock`, with real servers and real processes.
 
+mod names;
 mod nested;
 mod signals;
 mod unreachable;

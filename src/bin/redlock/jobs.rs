@@ -178,9 +178,10 @@ fn escape(job: &str) -> String {
 
 /// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`.
 pub(crate) fn job_of(redlock: &Redlock, lock: &str) -> Option<OnceJob> {
-    let (job, slot) = lock.strip_prefix("once:")?.split_once(':')?;
-    let job = job.replace("%3A", ":").replace("%25", "%");
-    (!slot.is_empty()).then(|| redlock.once(job).slot(slot))
+    let (escaped, slot) = lock.strip_prefix("once:")?.split_once(':')?;
+    let job = escaped.replace("%3A", ":").replace("%25", "%");
+    // `once:50%:1` is an ordinary lock: that of the job `50%` is `once:50%25:1`.
+    (!slot.is_empty() && escape(&job) == escaped).then(|| redlock.once(job).slot(slot))
 }
 
 /// Returns the time at which the slot was done, for other programs.

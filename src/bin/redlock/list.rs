@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use redlock_quorum::{ListedLock, Redlock};
 use serde_json::{Value, json};
 
-use crate::messages::{print, printable, shell_word, warn};
+use crate::messages::{hex_if_binary, print, printable, shell_word, warn};
 use crate::{CommandError, millis, state_as_json};
 
 /// A longer entry does not widen the column of all other lines.
@@ -57,8 +57,8 @@ fn row(lock: &ListedLock) -> [String; 4] {
 fn lock_as_json(lock: &ListedLock) -> Value {
     let mut shown = state_as_json(lock.inspection(), None);
     shown["name"] = json!(String::from_utf8_lossy(lock.name()));
-    if std::str::from_utf8(lock.name()).is_err() {
-        shown["name_hex"] = json!(lock.name().iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+    if let Some(hex) = hex_if_binary(lock.name()) {
+        shown["name_hex"] = json!(hex);
     }
     shown["nodes"] = json!(lock.nodes());
     shown["expires_in_ms"] = json!(lock.expires_in().map(millis));

@@ -28,7 +28,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use futures::future::join_all;
 use redlock_quorum::{
     AcquireError, AnyLock, ConnectError, Diagnosis, Inspection, JobStatus, LockHandle, Once, Redlock,
@@ -40,7 +40,7 @@ use crate::child::{Ended, Limits, Program, Variables};
 use crate::connect::{TimeLimit, connect, explain};
 use crate::jobs::{JobOptions, done_since, job_of};
 use crate::messages::{print, printable, warn};
-use crate::settings::{ConnectionOptions, duration, is_unexpanded, job_name, name};
+use crate::settings::{ConnectionOptions, duration, escaped_name, is_unexpanded, job_name, name};
 use crate::sighting::Sighting;
 
 /// The exit code if another client holds the lock.
@@ -134,12 +134,15 @@ enum Verb {
         json: bool,
     },
     /// Show the state of the servers, the holder of a lock, or since when a job is done
+    #[command(group(ArgGroup::new("lock").args(["name", "escaped"])))]
     Status {
         /// The name of the lock. For a job: once:NAME:SLOT. Without a name, exits with 1 if too few servers can vote, or if Sentinels
         /// belong to separate groups
         name: Option<OsString>,
+        #[arg(long, value_name = "NAME", value_parser = escaped_name, help = ESCAPED_HELP)]
+        escaped: Option<OsString>,
         /// Show the holders of a lock that was taken with --at-most N
-        #[arg(long, value_name = "N", requires = "name")]
+        #[arg(long, value_name = "N", requires = "lock")]
         at_most: Option<usize>,
         /// Print JSON, for other programs
         #[arg(long)]
@@ -148,7 +151,10 @@ enum Verb {
     /// Delete a lock, even if a client holds it: its program is then stopped. A job that is done can then run again
     Release {
         /// The name of the lock. For a job: once:NAME:SLOT. 'redlock list' shows the held locks
-        name: OsString,
+        #[arg(required_unless_present = "escaped", conflicts_with = "escaped")]
+        name: Option<OsString>,
+        #[arg(long, value_name = "NAME", value_parser = escaped_name, help = ESCAPED_HELP)]
+        escaped: Option<OsString>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -248,6 +254,9 @@ The program:
 When it ends, the processes that it has started are killed. Daemons continue.
 It can be another 'redlock run' or 'redlock once', if REDLOCK_PIDS is passed on.";
 
+const ESCAPED_HELP: &str =
+    r"Instead of NAME: the name with \xNN for any byte. 'redlock list' shows this option for some names";
+
 const LIST_HELP: &str = "\
 'redlock status NAME' shows the details of a lock, and 'redlock release NAME' deletes it.
 rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A release of NAME deletes both;
@@ -294,7 +303,10 @@ impl<E: std::error::Error> From<E> for CommandError {
     }
 }
 
-async fn execute(options: Options) -> Result<ExitCode, CommandError> {
+async fn execute(mut options: Options) -> Result<ExitCode, CommandError> {
+    if let Verb::Status { name, escaped, .. } | Verb::Release { name, escaped, .. } = &mut options.verb {
+        *name = name.take().or(escaped.take());
+    }
     let mut builder = options.connection.builder()?;
     if matches!(options.verb, Verb::Status { .. } | Verb::List { .. }) {
         builder = builder.read_only();
@@ -377,9 +389,8 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
         Verb::List { prefix, limit, json } => {
             list::list(&redlock, prefix.as_deref().unwrap_or_default().as_bytes(), *limit, *json).await
         }
-        Verb::Status { name: Some(name), at_most: Some(permits), json } => {
-            permits::status(&redlock.semaphore(name.as_bytes(), *permits), &name.to_string_lossy(), *json)
-                .await
+        Verb::Status { name: Some(name), at_most: Some(permits), json, .. } => {
+            permits::status(&redlock.semaphore(name.as_bytes(), *permits), name.as_bytes(), *json).await
         }
         Verb::Status { name: None, json, .. } => {
             let diagnosis = redlock.diagnose().await;
@@ -409,7 +420,9 @@ async fn execute(options: Options) -> Result<ExitCode, CommandError> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Verb::Release { name, yes } => operator::release(&redlock, name, *yes).await,
+        Verb::Release { name, yes, .. } => {
+            operator::release(&redlock, name.as_deref().expect("required"), *yes).await
+        }
         Verb::Bootstrap { yes } => operator::bootstrap(&redlock, *yes).await,
         Verb::Reconfigure { yes } => operator::reconfigure(&redlock, *yes).await,
     }

@@ -44,7 +44,16 @@ pub(crate) fn print(text: impl Display) {
 }
 
 /// Quotes a name so that it can be copied into a shell. Bytes that a terminal cannot show become `$'\xff'`, as in bash.
+///
+/// No argument can contain a zero byte, and one that begins with `-` is an option. Such a name becomes the option `--escaped`.
 pub(crate) fn shell_word(name: &[u8]) -> String {
+    if name.contains(&0) || name.starts_with(b"-") {
+        let escaped = name.iter().map(|byte| match char::from(*byte) {
+            letter @ ' '..='~' if !"'\\".contains(letter) => letter.to_string(),
+            _ => format!("\\x{byte:02x}"),
+        });
+        return format!("--escaped='{}'", escaped.collect::<String>());
+    }
     let is_plain = |letter: char| letter.is_alphanumeric() || "_-.,:/%@+=".contains(letter);
     match std::str::from_utf8(name).ok().filter(|name| name.chars().all(is_visible)) {
         Some(name) if name.chars().all(is_plain) => name.to_owned(),
@@ -60,8 +69,16 @@ pub(crate) fn shell_word(name: &[u8]) -> String {
     }
 }
 
+/// Returns the bytes of a name in hex, if a shell script cannot get them from a JSON string.
+pub(crate) fn hex_if_binary(name: &[u8]) -> Option<String> {
+    let is_binary = name.contains(&0) || std::str::from_utf8(name).is_err();
+    is_binary.then(|| name.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
 fn is_visible(character: char) -> bool {
-    "\"'\\".contains(character) || character.escape_debug().len() == 1
+    /// The Hangul fillers count as letters, but look like whitespace or nothing.
+    const FILLERS: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
+    "\"'\\".contains(character) || character.escape_debug().len() == 1 && !FILLERS.contains(&character)
 }
 
 /// Shortens a name that people or programs have chosen, and escapes characters that could control the terminal.

@@ -6,7 +6,7 @@ use redlock_quorum::{Redlock, Semaphore};
 use serde_json::{Value, json};
 
 use crate::gate::Gate;
-use crate::messages::{print, printable, warn};
+use crate::messages::{hex_if_binary, print, printable, warn};
 use crate::{CommandError, state_as_json};
 
 /// Prints who holds a lock, or its permits.
@@ -23,7 +23,7 @@ pub(crate) async fn explain(redlock: &Redlock, name: &str, at_most: Option<usize
 
 pub(crate) async fn status(
     semaphore: &Semaphore,
-    name: &str,
+    name: &[u8],
     as_json: bool,
 ) -> Result<ExitCode, CommandError> {
     let permits = semaphore.inspect().await?;
@@ -31,7 +31,11 @@ pub(crate) async fn status(
         let states = permits.iter().zip(1..).map(|(permit, number)| {
             let mut state = state_as_json(permit, None);
             // The name that `redlock release` needs.
-            state["lock"] = json!(format!("semaphore:{name}:{number}"));
+            let lock = [b"semaphore:", name, format!(":{number}").as_bytes()].concat();
+            state["lock"] = json!(String::from_utf8_lossy(&lock));
+            if let Some(hex) = hex_if_binary(&lock) {
+                state["lock_hex"] = json!(hex);
+            }
             state
         });
         print(states.collect::<Value>());

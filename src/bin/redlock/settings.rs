@@ -1,7 +1,9 @@
 //! Finds the lock servers: in a file, or in the environment.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -106,6 +108,20 @@ pub(crate) fn job_name(text: &str) -> Result<String, String> {
         return Err("the name is empty, perhaps because a variable is not set".to_owned());
     }
     name(text)
+}
+
+/// Reads a name in which `\xNN` stands for a byte.
+pub(crate) fn escaped_name(text: &str) -> Result<OsString, String> {
+    let mut parts = text.split('\\');
+    let mut name = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let escape = part.strip_prefix('x').and_then(|part| part.split_at_checked(2));
+        let escape = escape.filter(|(digits, _)| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
+        let (digits, rest) = escape.ok_or("each \\ must be followed by x and two hex digits")?;
+        name.push(u8::from_str_radix(digits, 16).expect("two hex digits"));
+        name.extend(rest.as_bytes());
+    }
+    Ok(OsString::from_vec(name))
 }
 
 /// Returns whether a shell would have replaced a part of this text, such as `$(date +%F)` or `$VERSION`. systemd and containers start programs without a
