@@ -39,6 +39,18 @@ mod exports;
 mod operator;
 mod receipt;
 
+// Written for 5e504f5.
+#[cfg(feature = "redis-rs")]
+mod cache;
+mod catalog;
+mod dashboard;
+mod deployment;
+#[cfg(feature = "simulation")]
+mod faults;
+mod renderer;
+mod reports;
+mod tasks;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
