@@ -3,6 +3,7 @@
 #![cfg(all(target_os = "linux", feature = "cli"))]
 
 mod client;
+mod format_3;
 #[path = "../harness/mod.rs"]
 mod harness;
 
