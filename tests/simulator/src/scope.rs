@@ -62,6 +62,9 @@ pub struct Scope {
     /// Whether commands and answers take only milliseconds, except for clients that are paused or cut off. Two clients may hold
     /// the lock at the same time if the first one is paused or cut off: [`RestartProtection::Standard`] does not prevent that.
     pub is_prompt: bool,
+    /// Whether clients take young nodes for a new deployment although they knew their former processes. They stand for clients that
+    /// start after the restart, and for released versions.
+    pub overlooks_restarts: bool,
     /// Whether all notifications to waiters are lost.
     pub messages_are_lost: bool,
     /// The largest number of times that a holder extends its lock itself, or is told that its key may have changed.
@@ -191,6 +194,7 @@ impl Scope {
             mutant,
             forbids_two_holders: true,
             is_prompt: false,
+            overlooks_restarts: false,
             connects_late,
             in_order: false,
             folds: false,
@@ -238,6 +242,7 @@ impl Scope {
 
     fn restart_often(&mut self) {
         (self.protection, self.is_prompt) = (RestartProtection::Standard, true);
+        self.overlooks_restarts = true;
         for wish in &mut self.options {
             // If all nodes have started recently, they can vote after two seconds. A lock must last longer than that.
             let long = |ttl: Ttl| Ttl::from_millis(ttl.as_millis() * 5);
@@ -551,6 +556,7 @@ impl Small {
             mutant,
             forbids_two_holders: true,
             is_prompt: false,
+            overlooks_restarts: false,
             connects_late: false,
             in_order: !folds,
             folds,

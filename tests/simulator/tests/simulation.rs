@@ -162,6 +162,17 @@ fn histories_of_young_nodes_have_no_violations() {
     assert!(reached.lost > histories() / 4, "only {} locks lost", reached.lost);
 }
 
+/// Guarantee: Restart protection
+#[test]
+fn clients_that_see_a_full_restart_never_hold_together() {
+    for seed in 0..histories() {
+        let scope = Scope::drawn_with_young_nodes(seed);
+        let scope = Scope { is_prompt: false, overlooks_restarts: false, connects_late: false, ..scope };
+        let history = live(&Arc::new(scope), &mut Seeded::new(seed), STEPS);
+        assert!(history.violation.is_none(), "seed {seed}: {}", history.shrunk());
+    }
+}
+
 /// This limit is by design: see [`RestartProtection::Standard`].
 #[test]
 fn paused_client_after_a_full_restart_can_be_second_holder() {
@@ -269,7 +280,7 @@ fn two_holders_never_have_the_same_fencing_token() {
 const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::ReusedLeaseId, 1_348),
     (Mutant::ValidFromTheReply, 11),
-    (Mutant::StartMovedInTheOrderedRetry, 193),
+    (Mutant::StartMovedInTheOrderedRetry, 1_632),
     (Mutant::DriftIgnored, 44),
     (Mutant::TooLateUnnoticed, 91),
     (Mutant::LateExtensionCounts, 20),
@@ -291,9 +302,9 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::TransportResends, 7),
     (Mutant::ClockStopsInAPause, 36),
     (Mutant::SameServerTwice, 1),
-    (Mutant::RestartedNodeVotes, 61),
+    (Mutant::RestartedNodeVotes, 290),
     (Mutant::WaitingNodeCounts, 290),
-    (Mutant::UptimeTakenAsExact, 18_534),
+    (Mutant::UptimeTakenAsExact, 40_010),
     (Mutant::PromotedReplicaIsOld, 290),
     (Mutant::ChangeIsJudgedByAge, 290),
     (Mutant::SameProcessIsSameData, 1_488),
@@ -324,7 +335,7 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::FirstReleaseFreesAll, 0),
     (Mutant::CheckShortensReader, 42),
     (Mutant::RestoredReaderReplacesWriter, 4),
-    (Mutant::FormerReadersReturn, 303),
+    (Mutant::FormerReadersReturn, 15),
     (Mutant::ReaderIgnoresRestartWait, 290),
 ];
 

@@ -17,6 +17,16 @@ impl Voters {
         self.nodes[node].restart_check.known = None;
     }
 
+    /// Makes another process look like the known one with other data.
+    pub fn overlook_restart(&mut self, node: NodeIndex, info_reply: &InfoReply) {
+        let check = &mut self.nodes[node].restart_check;
+        if check.is_another_process(info_reply)
+            && let Some((known, _)) = &mut check.known
+        {
+            *known = Identity { run_id: info_reply.identity.run_id.clone(), replication_id: "former".into() };
+        }
+    }
+
     /// Lets the node vote from this time on.
     pub fn let_vote(&mut self, node: NodeIndex, from: Instant) {
         self.nodes[node].votes_from = from;

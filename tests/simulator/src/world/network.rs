@@ -337,6 +337,9 @@ impl World {
         let mutant = self.scope.mutant;
         let state = &mut *self.clients[client];
         let is_back = state.voters.was_connected(node);
+        if self.scope.overlooks_restarts {
+            state.voters.overlook_restart(node, info_reply);
+        }
         match mutant {
             Some(mutant) => mutant.admit(&mut state.voters, node, now, info_reply),
             None => _ = state.voters.connected(node, now, Some(info_reply), false),
