@@ -22,6 +22,14 @@ pub struct RedisCluster {
     proxies: Vec<[Proxy; 2]>,
 }
 
+/// How the slots are divided between the masters.
+#[derive(Clone, Copy)]
+enum Division {
+    Even,
+    /// In ranges of five slots.
+    Alternating,
+}
+
 /// The address from which a member connects to the others.
 fn origin(member: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(127, 0, 0, 20 + u8::try_from(member).expect("few members")))
@@ -44,7 +52,12 @@ impl RedisCluster {
     /// Starts all servers, and waits until the cluster can replace its masters. It replaces one that does not answer for
     /// `node_timeout`.
     pub async fn start(masters: usize, node_timeout: Duration) -> Self {
-        RedisCluster::start_behind(Vec::new(), masters, node_timeout).await
+        RedisCluster::start_behind(Vec::new(), masters, node_timeout, Division::Even).await
+    }
+
+    /// Like [`start`](Self::start), but the slots are divided into more than 3000 ranges.
+    pub async fn start_fragmented(masters: usize, node_timeout: Duration) -> Self {
+        RedisCluster::start_behind(Vec::new(), masters, node_timeout, Division::Alternating).await
     }
 
     /// Like [`start`](Self::start), on a network that a test can cut in two.
@@ -53,10 +66,15 @@ impl RedisCluster {
         for _ in 0..2 * masters {
             proxies.push([Proxy::before(0).await, Proxy::before(0).await]);
         }
-        RedisCluster::start_behind(proxies, masters, node_timeout).await
+        RedisCluster::start_behind(proxies, masters, node_timeout, Division::Even).await
     }
 
-    async fn start_behind(proxies: Vec<[Proxy; 2]>, masters: usize, node_timeout: Duration) -> Self {
+    async fn start_behind(
+        proxies: Vec<[Proxy; 2]>,
+        masters: usize,
+        node_timeout: Duration,
+        division: Division,
+    ) -> Self {
         let start = |member: usize| {
             let announced = proxies.get(member).map(|[clients, members]| {
                 format!(
@@ -76,7 +94,7 @@ impl RedisCluster {
         }
         let replicas = servers.split_off(masters);
         let cluster = RedisCluster { masters: servers, replicas, proxies };
-        cluster.divide_slots().await;
+        cluster.divide_slots(division).await;
         cluster.meet().await;
         for (master, replica) in cluster.masters.iter().zip(&cluster.replicas) {
             let id: String = master.type_in("CLUSTER MYID").await;
@@ -86,11 +104,15 @@ impl RedisCluster {
         cluster
     }
 
-    async fn divide_slots(&self) {
+    async fn divide_slots(&self, division: Division) {
         let count = self.masters.len();
         for (number, master) in self.masters.iter().enumerate() {
             let (first, next) = (SLOTS * number / count, SLOTS * (number + 1) / count);
-            master.type_in::<()>(&format!("CLUSTER ADDSLOTSRANGE {first} {}", next - 1)).await;
+            let slots: Vec<usize> = match division {
+                Division::Even => (first..next).collect(),
+                Division::Alternating => (0..SLOTS).filter(|slot| slot / 5 % count == number).collect(),
+            };
+            master.ask::<()>(redis::cmd("CLUSTER").arg("ADDSLOTS").arg(slots)).await;
             master.type_in::<()>(&format!("CLUSTER SET-CONFIG-EPOCH {}", number + 1)).await;
         }
     }

@@ -197,3 +197,10 @@ async fn three_votes_on_one_master_give_no_lock() {
     busy.progress().await;
     busy.finish().await;
 }
+
+#[tokio::test]
+async fn cluster_with_thousands_of_slot_ranges_grants_locks() {
+    let cluster = RedisCluster::start_fragmented(3, NEVER_DOWN).await;
+    let redlock = connect(&cluster.address()).await;
+    drop(soon(FAILOVER, redlock.mutex("job").wait_forever().acquire()).await.expect("free"));
+}

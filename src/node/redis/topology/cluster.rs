@@ -4,19 +4,26 @@ use redis::Value as Wire;
 
 use crate::node::redis::address::lookup::Address;
 use crate::node::redis::address::target::Target;
-use crate::node::redis::transport::connection::field;
+use crate::node::redis::transport::connection::{LONGEST_REPLY, Reader, field};
 use crate::protocol::wire::Refusal;
 
+/// Each range is compared with the known shards, so their number must be limited. Redis recommends at most 1000 servers.
+const MAX_SHARDS: usize = 2_500;
+
 /// The servers of all slots, as one member of the cluster reports them in `CLUSTER SLOTS`.
-#[derive(Debug, PartialEq)]
-pub(crate) struct SlotMap(Vec<SlotRange>);
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct SlotMap {
+    ranges: Vec<SlotRange>,
+    /// Each is a master, followed by its replicas.
+    shards: Vec<Vec<Member>>,
+}
 
 #[derive(Debug, PartialEq)]
 struct SlotRange {
     first: u16,
     last: u16,
-    /// The master, followed by its replicas.
-    servers: Vec<Member>,
+    /// An index of [`SlotMap::shards`].
+    shard: usize,
 }
 
 /// A server of the cluster.
@@ -31,21 +38,47 @@ pub(crate) struct Member {
 
 impl SlotMap {
     /// Reads the reply of the member at the address `asked`. Returns `None` if it has another form.
-    pub(crate) fn read(reply: &Wire, asked: &Address) -> Option<Self> {
-        let ranges = reply.as_sequence()?.iter().map(|range| SlotRange::read(range, asked));
-        ranges.collect::<Option<_>>().map(SlotMap)
+    ///
+    /// The reply repeats the servers of a shard for each of up to 16384 ranges. They are parsed only once, or the thread would be
+    /// blocked for too long.
+    pub(crate) fn read(mut reply: &[u8], asked: &Address) -> Option<Self> {
+        // For each shard, the number of its servers, and their bytes.
+        let (mut map, mut known) = (SlotMap::default(), Vec::<(u16, &[u8])>::new());
+        let mut parsed_bytes = 0;
+        for _ in 0..take_number(b'*', &mut reply)? {
+            let servers = take_number(b'*', &mut reply)?.checked_sub(2)?;
+            let (first, last) = (take_number(b':', &mut reply)?, take_number(b':', &mut reply)?);
+            let same = known.iter().position(|(count, bytes)| *count == servers && reply.starts_with(bytes));
+            let shard = same.unwrap_or(known.len());
+            if same.is_none() {
+                let (mut members, mut length) = (Vec::new(), 0);
+                for _ in 0..servers {
+                    let (server, bytes) = Reader::default().read(&reply[length..]).ok()??;
+                    (length, parsed_bytes) = (length + bytes, parsed_bytes + bytes);
+                    if parsed_bytes > LONGEST_REPLY || shard == MAX_SHARDS {
+                        return None;
+                    }
+                    members.push(Member::read(&server, asked)?);
+                }
+                map.shards.push(members);
+                known.push((servers, &reply[..length]));
+            }
+            reply = &reply[known[shard].1.len()..];
+            map.ranges.push(SlotRange { first, last, shard });
+        }
+        Some(map)
     }
 
     /// Returns the servers of a slot, with the master first. Empty if no server has the slot.
     pub(crate) fn servers_of(&self, slot: u16) -> &[Member] {
-        let range = self.0.iter().find(|range| (range.first..=range.last).contains(&slot));
-        range.map_or(&[], |range| &range.servers)
+        let range = self.ranges.iter().find(|range| (range.first..=range.last).contains(&slot));
+        range.map_or(&[], |range| &self.shards[range.shard])
     }
 
     /// Returns all masters that have slots. Only these take part in failovers.
     pub(crate) fn masters(&self) -> Vec<&Member> {
         let mut masters: Vec<&Member> = Vec::new();
-        for master in self.0.iter().filter_map(|range| range.servers.first()) {
+        for master in self.shards.iter().filter_map(|servers| servers.first()) {
             if !masters.contains(&master) {
                 masters.push(master);
             }
@@ -54,12 +87,12 @@ impl SlotMap {
     }
 }
 
-impl SlotRange {
-    fn read(range: &Wire, asked: &Address) -> Option<Self> {
-        let [Wire::Int(first), Wire::Int(last), servers @ ..] = range.as_sequence()? else { return None };
-        let servers = servers.iter().map(|server| Member::read(server, asked)).collect::<Option<_>>()?;
-        Some(SlotRange { first: (*first).try_into().ok()?, last: (*last).try_into().ok()?, servers })
-    }
+/// Removes a line such as `*3` or `:252` from the front, and returns its number.
+fn take_number(kind: u8, bytes: &mut &[u8]) -> Option<u16> {
+    let line = bytes.strip_prefix(&[kind])?;
+    let (digits, rest) = line.split_at(line.iter().position(|byte| *byte == b'\r')?);
+    *bytes = rest.strip_prefix(b"\r\n")?;
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 impl Member {
@@ -117,17 +150,24 @@ pub(crate) fn name_open_slot(refusal: &mut Refusal, node: &Target) {
 mod tests {
     use super::*;
 
-    fn text(text: &str) -> Wire {
-        Wire::BulkString(text.into())
+    const NIL: &str = "_\r\n";
+
+    fn text(text: &str) -> String {
+        format!("${}\r\n{text}\r\n", text.len())
     }
 
-    fn server(host: Wire, port: i64, ip: Option<&str>) -> Wire {
-        let more = ip.map(|ip| Wire::Array(vec![text("ip"), text(ip)]));
-        Wire::Array([host, Wire::Int(port), text("id")].into_iter().chain(more).collect())
+    fn array(parts: impl IntoIterator<Item = String>) -> String {
+        let parts: Vec<_> = parts.into_iter().collect();
+        format!("*{}\r\n{}", parts.len(), parts.concat())
     }
 
-    fn range(first: i64, last: i64, servers: Vec<Wire>) -> Wire {
-        Wire::Array([Wire::Int(first), Wire::Int(last)].into_iter().chain(servers).collect())
+    fn server(host: String, port: i64, ip: Option<&str>) -> String {
+        let more = ip.map(|ip| array([text("ip"), text(ip)]));
+        array([host, format!(":{port}\r\n"), text("id")].into_iter().chain(more))
+    }
+
+    fn range(first: i64, last: i64, servers: Vec<String>) -> String {
+        array([format!(":{first}\r\n"), format!(":{last}\r\n")].into_iter().chain(servers))
     }
 
     #[test]
@@ -138,10 +178,10 @@ mod tests {
             (text("one.internal"), Some("10.0.0.1"), "one.internal", "one.internal:7"),
             (text("?"), Some("10.0.0.1"), "10.0.0.1", "?:7"),
             (text(""), None, "seed", ":7"),
-            (Wire::Nil, None, "seed", ":7"),
+            (NIL.to_owned(), None, "seed", ":7"),
         ] {
-            let reply = Wire::Array(vec![range(0, 16_383, vec![server(host, 7, ip)])]);
-            let map = SlotMap::read(&reply, &asked).expect("a valid reply");
+            let reply = array([range(0, 16_383, vec![server(host, 7, ip)])]);
+            let map = SlotMap::read(reply.as_bytes(), &asked).expect("a valid reply");
             let address = Address { host: expected.to_owned(), port: 7 };
             let (id, announced) = ("id".to_owned(), announced.to_owned());
             assert_eq!(map.servers_of(5), [Member { id, address, announced }]);
@@ -152,20 +192,34 @@ mod tests {
     fn masters_are_the_first_servers_of_the_slots() {
         let asked = Address { host: "seed".to_owned(), port: 1 };
         let one = |host| server(text(host), 7, None);
-        let reply = Wire::Array(vec![
+        let reply = array([
             range(0, 100, vec![one("a"), one("c")]),
             range(102, 200, vec![one("b")]),
             range(201, 300, vec![one("a"), one("c")]),
+            range(301, 400, vec![one("b"), one("d")]),
+            range(401, 500, vec![one("a")]),
         ]);
-        let map = SlotMap::read(&reply, &asked).expect("a valid reply");
+        let map = SlotMap::read(reply.as_bytes(), &asked).expect("a valid reply");
         assert_eq!(map.masters().iter().map(|master| &*master.address.host).collect::<Vec<_>>(), ["a", "b"]);
         let hosts =
             |slot| map.servers_of(slot).iter().map(|server| &*server.address.host).collect::<String>();
-        assert_eq!([100, 101, 200, 201].map(hosts), ["ac", "", "b", "ac"]);
-        for invalid in [Wire::Okay, Wire::Array(vec![Wire::Int(1)]), Wire::Array(vec![range(0, -1, vec![])])]
-        {
-            assert_eq!(SlotMap::read(&invalid, &asked), None, "{invalid:?}");
+        assert_eq!([100, 101, 200, 201, 301, 401].map(hosts), ["ac", "", "b", "ac", "bd", "a"]);
+        let too_many =
+            array((0..=MAX_SHARDS as i64).map(|port| range(0, 0, vec![server(text("a"), port, None)])));
+        let truncated = reply[..reply.len() - 1].to_owned();
+        for invalid in [text("a"), array([text("a")]), array([range(0, -1, vec![])]), too_many, truncated] {
+            assert_eq!(SlotMap::read(invalid.as_bytes(), &asked), None, "{invalid:.40}");
         }
+    }
+
+    #[test]
+    fn map_with_one_range_for_each_slot_is_read() {
+        let shard =
+            |slot: i64| (0..3).map(|member| server(text("a"), slot % 3 * 10 + member, Some("ip"))).collect();
+        let reply = array((0..16_384).map(|slot| range(slot, slot, shard(slot))));
+        let map = SlotMap::read(reply.as_bytes(), &Address { host: "seed".to_owned(), port: 1 })
+            .expect("a valid reply");
+        assert_eq!((map.masters().len(), map.servers_of(16_382)[0].address.port), (3, 20));
     }
 
     #[test]

@@ -16,8 +16,8 @@ use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
 use crate::node::redis::address::sentinels::{ListedSentinels, SentinelView};
 use crate::node::redis::address::target::{Directory, Target};
 use crate::node::redis::timeouts::Timeouts;
-use crate::node::redis::transport::connection::{Connection, MALFORMED, field};
-use crate::node::redis::transport::handshake::{HandshakeError, ask, connect_to};
+use crate::node::redis::transport::connection::{Connection, MALFORMED, Reader, field};
+use crate::node::redis::transport::handshake::{HandshakeError, ask, ask_for_slots, connect_to};
 use crate::protocol::restart_check::Promotion;
 use crate::protocol::time::Instant;
 use crate::sync::lock;
@@ -380,11 +380,12 @@ pub(crate) async fn slot_map(
     connection: &mut Connection,
     member: &Target,
 ) -> Result<SlotMap, HandshakeError> {
-    let (mut question, mut replies) = (Pipeline::new(), Vec::new());
-    question.cmd("CLUSTER").arg("SLOTS");
-    ask(connection, &question, &mut replies).await?;
-    match &replies[0] {
-        Wire::ServerError(error) => {
+    let reply = ask_for_slots(connection).await?;
+    if let Some(map) = SlotMap::read(&reply, &member.address()) {
+        return Ok(map);
+    }
+    match Reader::default().read(&reply) {
+        Ok(Some((Wire::ServerError(error), _))) => {
             let details = error.details().unwrap_or_default();
             Err(HandshakeError::Because(if details.contains("cluster support disabled") {
                 "is not in a Redis Cluster: write redis:// instead of redis+cluster://".to_owned()
@@ -392,7 +393,7 @@ pub(crate) async fn slot_map(
                 format!("{} {details}", error.code())
             }))
         }
-        reply => SlotMap::read(reply, &member.address()).ok_or(HandshakeError::from(MALFORMED)),
+        _ => Err(MALFORMED.into()),
     }
 }
 

@@ -32,11 +32,6 @@ const MOST_MESSAGES: usize = 1024 * 1024;
 
 const TOO_MANY_MESSAGES: BadReply = BadReply("sent more than 1 MiB of messages without a reply");
 
-/// The maximum number of reads for one reply. Even in the smallest usual packets, the longest reply needs about 2000.
-const MOST_PIECES: usize = 10_000;
-
-const TOO_MANY_PIECES: BadReply = BadReply("sent a reply in more than 10000 pieces");
-
 pub(crate) struct Connection {
     stream: Box<dyn Stream>,
     outgoing: Vec<u8>,
@@ -173,7 +168,7 @@ impl Connection {
             self.incoming.copy_within(self.begin..self.end, 0);
             (self.begin, self.end) = (0, self.end - self.begin);
         }
-        // The buffer cannot grow without limit: `next_reply` refuses replies above `LONGEST_REPLY`.
+        // The buffer cannot grow without limit: `next_reply` refuses replies above the `Limits`.
         if self.end == self.incoming.len() {
             self.incoming.resize(self.end * 2, 0);
         }
@@ -190,19 +185,41 @@ impl Connection {
     ///
     /// If the server sent something that no honest server sends. The connection must then be closed.
     pub(crate) fn next_reply(&mut self) -> Result<Option<Wire>, BadReply> {
+        self.next(Reader::read)
+    }
+
+    /// Like [`next_reply`](Self::next_reply), but does not parse the reply.
+    pub(crate) fn next_unparsed(&mut self) -> Result<Option<Vec<u8>>, BadReply> {
+        self.next(|reader, bytes| Ok(reader.length(bytes)?.map(|length| (bytes[..length].to_vec(), length))))
+    }
+
+    /// Sets the limits for the next replies and messages.
+    pub(crate) fn set_limits(&mut self, limits: &'static Limits) {
+        self.reader.limits = limits;
+    }
+
+    fn next<T>(
+        &mut self,
+        read: impl FnOnce(&mut Reader, &[u8]) -> Result<Option<(T, usize)>, BadReply>,
+    ) -> Result<Option<T>, BadReply> {
         let unread = &self.incoming[self.begin..self.end];
-        let reply = if unread.is_empty() { None } else { self.reader.read(unread)? };
+        let reply = if unread.is_empty() { None } else { read(&mut self.reader, unread)? };
         let Some((reply, length)) = reply else {
             if !unread.is_empty() {
                 self.incomplete_since.get_or_insert_with(Timer::now);
             }
-            return if self.pieces > MOST_PIECES { Err(TOO_MANY_PIECES) } else { Ok(None) };
+            return self.reader.limits.pieces.check(self.pieces).map(|()| None);
         };
         (self.incomplete_since, self.pieces) = (None, 0);
         self.begin += length;
-        self.messages = if matches!(reply, Wire::Push { .. }) { self.messages + length } else { 0 };
+        self.messages = if is_message(unread) { self.messages + length } else { 0 };
         if self.messages > MOST_MESSAGES { Err(TOO_MANY_MESSAGES) } else { Ok(Some(reply)) }
     }
+}
+
+/// Returns whether the server has sent these bytes by itself.
+pub(crate) fn is_message(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&b'>')
 }
 
 /// Appends commands to a buffer.
@@ -273,12 +290,43 @@ const TOO_MANY_PARTS: BadReply = BadReply("sent a reply with more than 20000 par
 /// The values of this library are short. The longest honest reply is the one to `INFO`, with a few kilobytes.
 pub(crate) const LONGEST_REPLY: usize = 1024 * 1024;
 
-/// The longest honest list is the reply to `CLUSTER SLOTS`, if the slots are divided into hundreds of ranges.
-const MOST_PARTS: usize = 20_000;
+/// How large a reply may be.
+pub(crate) struct Limits {
+    bytes: Limit,
+    parts: Limit,
+    /// The number of reads. The longest reply needs a fifth of them, even in the smallest usual packets.
+    pieces: Limit,
+}
+
+/// The maximum, and the error above it.
+#[derive(Clone, Copy)]
+struct Limit(usize, BadReply);
+
+impl Limit {
+    fn check(self, amount: usize) -> Result<(), BadReply> {
+        if amount > self.0 { Err(self.1) } else { Ok(()) }
+    }
+}
+
+impl Limits {
+    pub(crate) const USUAL: Limits = Limits {
+        bytes: Limit(LONGEST_REPLY, TOO_LONG),
+        parts: Limit(20_000, TOO_MANY_PARTS),
+        pieces: Limit(10_000, BadReply("sent a reply in more than 10000 pieces")),
+    };
+
+    /// For `CLUSTER SLOTS`: enough for 16384 ranges, each with ten servers that have long host names. So many parts need too much
+    /// memory if they are parsed, so use [`Connection::next_unparsed`].
+    pub(crate) const SLOT_MAP: Limits = Limits {
+        bytes: Limit(32 * LONGEST_REPLY, BadReply("sent a reply of more than 32 MiB")),
+        parts: Limit(2_000_000, BadReply("sent a reply with more than 2000000 parts")),
+        pieces: Limit(320_000, BadReply("sent a reply in more than 320000 pieces")),
+    };
+}
 
 /// Reads replies. Remembers how far an incomplete reply was read, so that no byte is searched twice.
-#[derive(Default)]
 pub(crate) struct Reader {
+    limits: &'static Limits,
     /// Where the next part begins, with a line that contains its length.
     at: usize,
     /// The current line does not end before this position.
@@ -286,6 +334,12 @@ pub(crate) struct Reader {
     complete_parts: usize,
     /// The number of known parts after the first one.
     more_parts: usize,
+}
+
+impl Default for Reader {
+    fn default() -> Self {
+        Reader { limits: &Limits::USUAL, at: 0, searched: 0, complete_parts: 0, more_parts: 0 }
+    }
 }
 
 impl Reader {
@@ -303,18 +357,26 @@ impl Reader {
             [b':', b'-', b'1', b'\r', b'\n', ..] => Some((Wire::Int(-1), 5)),
             _ => None,
         };
-        if usual.is_none() && !self.is_complete(bytes)? {
-            return Ok(None);
+        if usual.is_some() {
+            self.restart();
+            return Ok(usual);
         }
-        let length = std::mem::take(self).at;
-        match usual {
-            Some(_) => Ok(usual),
-            // This also refuses a reply that is nested more than 100 levels deep.
-            None => match redis::parse_redis_value(&bytes[..length]) {
-                Ok(reply) => Ok(Some((reply, length))),
-                Err(_) => Err(MALFORMED),
-            },
+        let Some(length) = self.length(bytes)? else { return Ok(None) };
+        // This also refuses a reply that is nested more than 100 levels deep.
+        match redis::parse_redis_value(&bytes[..length]) {
+            Ok(reply) => Ok(Some((reply, length))),
+            Err(_) => Err(MALFORMED),
         }
+    }
+
+    /// Like [`read`](Self::read), but returns only the length.
+    fn length(&mut self, bytes: &[u8]) -> Result<Option<usize>, BadReply> {
+        Ok(self.is_complete(bytes)?.then(|| self.restart()))
+    }
+
+    /// Prepares for the next reply. Returns how far the last one was read.
+    fn restart(&mut self) -> usize {
+        std::mem::replace(self, Reader { limits: self.limits, ..Reader::default() }).at
     }
 
     /// Finds the end of the first reply, including nested parts. Allocates nothing.
@@ -326,8 +388,7 @@ impl Reader {
                 self.searched = self.searched.max(bytes.len().saturating_sub(1));
                 return match bytes.get(self.at) {
                     Some(kind) if !KINDS.contains(kind) => Err(MALFORMED),
-                    _ if self.searched >= LONGEST_REPLY => Err(TOO_LONG),
-                    _ => Ok(false),
+                    _ => self.limits.bytes.check(self.searched + 1).map(|()| false),
                 };
             };
             let end = self.searched + end;
@@ -345,12 +406,8 @@ impl Reader {
             self.searched = self.at;
             self.complete_parts += 1;
             self.more_parts = self.more_parts.saturating_add(parts);
-            if self.at > LONGEST_REPLY {
-                return Err(TOO_LONG);
-            }
-            if self.more_parts > MOST_PARTS {
-                return Err(TOO_MANY_PARTS);
-            }
+            self.limits.bytes.check(self.at)?;
+            self.limits.parts.check(self.more_parts)?;
         }
         Ok(self.at <= bytes.len())
     }
@@ -629,6 +686,15 @@ mod tests {
         }
         let nested = "*1\r\n".repeat(101) + ":1\r\n";
         assert_eq!(read(nested.as_bytes()), Err(MALFORMED));
+    }
+
+    #[test]
+    fn excessive_slot_map_is_refused_before_it_is_complete() {
+        for (begin, is_refused) in [("$33000000\r\n", false), ("$34000000\r\n", true), ("*2000001\r\n", true)]
+        {
+            let mut reader = Reader { limits: &Limits::SLOT_MAP, ..Reader::default() };
+            assert_eq!(reader.length(begin.as_bytes()).is_err(), is_refused, "{begin}");
+        }
     }
 
     #[test]
