@@ -193,6 +193,17 @@ async fn names_in_a_redis_cluster_have_no_hash_tag() {
     }
 }
 
+#[tokio::test]
+async fn many_names_of_the_maximum_length_are_listed() {
+    const LOCKS: usize = 100;
+    let cluster = Cluster::start(1).await;
+    for number in 0..LOCKS {
+        let key = format!("redlock:{number:02}{}", "x".repeat(64 * 1024 - 2));
+        cluster.servers[0].set(&key, "value").await;
+    }
+    assert_eq!(listed(&operator(&cluster).await, "").await.len(), LOCKS);
+}
+
 /// Replaces the last cursor, so that the scan never ends.
 async fn endless(server: &Server) -> Rewriter {
     Rewriter::before(server, &[("*2\r\n$1\r\n0\r\n", "*2\r\n$1\r\n1\r\n")]).await

@@ -17,7 +17,7 @@ use super::codec::{
 };
 use super::messages::{Notifications, Watch, Watched};
 use super::topology::cluster::name_open_slot;
-use super::transport::connection::{BadReply, MALFORMED, Writer};
+use super::transport::connection::{BadReply, Limits, MALFORMED, Writer};
 use super::transport::handshake::Link;
 use crate::clock::Clock;
 use crate::node::ReplySender;
@@ -433,6 +433,12 @@ impl ReplyReader<'_> {
             if answered >= portion {
                 break Processed::Portion;
             }
+            let is_question = matches!(self.pipeline.sent.front(), Some(Sent::Question(_)));
+            self.pipeline.link.connection.set_limits(if is_question {
+                &Limits::PAGE
+            } else {
+                &Limits::USUAL
+            });
             let Some(reply) = self.pipeline.link.connection.next_reply()? else { break Processed::All };
             if let Wire::Push { kind, data } = reply {
                 let message = PushInfo { kind, data };

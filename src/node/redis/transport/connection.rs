@@ -315,6 +315,9 @@ impl Limits {
         pieces: Limit(10_000, BadReply("sent a reply in more than 10000 pieces")),
     };
 
+    /// For a page of `SCAN`: enough for 250 keys of the maximum length.
+    pub(crate) const PAGE: Limits = Limits { parts: Limits::USUAL.parts, ..Limits::SLOT_MAP };
+
     /// For `CLUSTER SLOTS`: enough for 16384 ranges, each with ten servers that have long host names. So many parts need too much
     /// memory if they are parsed, so use [`Connection::next_unparsed`].
     pub(crate) const SLOT_MAP: Limits = Limits {
