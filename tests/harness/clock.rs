@@ -5,10 +5,8 @@
 //! Needs Linux and a C compiler.
 
 use std::fs::File;
-use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, SystemTime};
@@ -16,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use redis::aio::MultiplexedConnection;
 
 use super::process::ServerEnvironment;
-use super::promptly;
+use super::{preload, promptly};
 
 /// The rate of the machine's own clock, in parts per million.
 pub const TRUE_RATE: u32 = 1_000_000;
@@ -150,21 +148,6 @@ fn nanos(span: Duration) -> i128 {
     i128::try_from(span.as_nanos()).expect("fits into 64 bits")
 }
 
-/// The compiled `clock.c`. Each process compiles it once, and replaces the file of earlier processes.
-static LIBRARY: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
-    if cfg!(not(target_os = "linux")) {
-        return Err("only Linux has LD_PRELOAD".to_owned());
-    }
-    let folder = option_env!("CARGO_TARGET_TMPDIR").map_or_else(std::env::temp_dir, PathBuf::from);
-    let (fresh, library) = (folder.join(format!("clock-{}.so", std::process::id())), folder.join("clock.so"));
-    let mut compile = Command::new("cc");
-    compile.args(["-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&fresh);
-    compile.args(["-x", "c", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
-    let mut compiler = compile.spawn().map_err(|error| format!("there is no C compiler `cc`: {error}"))?;
-    // If the compiler did not read everything, it reports an error.
-    let _ = compiler.stdin.take().expect("a pipe").write_all(include_bytes!("clock.c"));
-    let output = compiler.wait_with_output().expect("our own child");
-    assert!(output.status.success(), "clock.c: {}", String::from_utf8_lossy(&output.stderr));
-    std::fs::rename(&fresh, &library).expect("a writable folder");
-    Ok(library)
-});
+/// The compiled `clock.c`.
+static LIBRARY: LazyLock<Result<PathBuf, String>> =
+    LazyLock::new(|| preload::compile("clock", include_bytes!("clock.c")));
