@@ -243,11 +243,14 @@ impl RedlockBuilder {
         self
     }
 
-    /// How long the client tries to connect to a node, including the login: 1 s by default, at most an hour.
+    /// A hard limit for each attempt to connect to a node, including the login. At most an hour.
     ///
-    /// With a longer time, a client may notice too late that all nodes restarted and lost its locks: see [`RestartProtection::Standard`].
+    /// By default, an attempt continues while it makes progress: 1 s for the TCP connection, 15 s for a look-up of a name, 5 s for each reply,
+    /// and 30 s in all. A client that holds a lock starts a new attempt beside it each second.
+    ///
+    /// With a limit above 1 s, a client may notice too late that all nodes restarted and lost its locks: see [`RestartProtection::Standard`].
     pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
-        self.config.connect_timeout = connect_timeout;
+        self.config.connect_timeout = Some(connect_timeout);
         self
     }
 

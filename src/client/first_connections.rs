@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant as Timer, timeout, timeout_at};
 
 use crate::clock::{Clock, SystemClock, sleep_until};
 use crate::error::ConnectError;
@@ -17,7 +17,10 @@ use crate::protocol::quorum::Quorum;
 pub(crate) struct FirstConnections {
     pub(crate) states: Vec<watch::Receiver<ConnectionState>>,
     pub(crate) names: Arc<[Arc<str>]>,
+    /// How long to wait for the reasons of all nodes, if no majority is possible.
     pub(crate) patience: Duration,
+    /// How long to wait while a majority is possible.
+    pub(crate) max_wait: Duration,
     pub(crate) grace: Duration,
     pub(crate) voters: Option<(SharedVoters, Arc<SystemClock>)>,
 }
@@ -32,18 +35,14 @@ impl FirstConnections {
             return Ok(());
         }
         let majority = Quorum::of(self.states.len()).majority();
-        let mut up = 0;
+        let (mut up, started) = (0, Timer::now());
         let mut first_states: FuturesUnordered<_> =
             self.states.iter_mut().map(ConnectionState::first_attempt_succeeds).collect();
-        let _ = timeout(self.patience, async {
-            while let Some(is_up) = first_states.next().await {
-                up += usize::from(is_up);
-                if up == majority {
-                    break;
-                }
-            }
-        })
-        .await;
+        while up < majority {
+            let limit = if up + first_states.len() >= majority { self.max_wait } else { self.patience };
+            let Ok(Some(is_up)) = timeout_at(started + limit, first_states.next()).await else { break };
+            up += usize::from(is_up);
+        }
         if up >= majority {
             let others = first_states.by_ref().for_each(|_| std::future::ready(()));
             let _ = timeout(self.grace, others).await;

@@ -120,4 +120,8 @@ impl<C: Registered> NodeEvents for Registry<C> {
         self.reconnects.fetch_add(1, Ordering::SeqCst);
         self.held.all().iter().for_each(|active| active.deliver(Event::Reconnected));
     }
+
+    fn holds_locks(&self) -> bool {
+        !self.held.is_empty()
+    }
 }

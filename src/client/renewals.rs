@@ -117,6 +117,10 @@ impl<T> Renewals<T> {
         schedule.waiting.values().chain(schedule.entries.values()).map(|(_, entry)| entry.clone()).collect()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.schedule).is_empty()
+    }
+
     /// Waits until there are no entries, or until `deadline`.
     pub(crate) async fn wait_until_empty(&self, clock: &dyn Clock, deadline: Instant) {
         let mut over = pin!(sleep_until(clock, deadline));

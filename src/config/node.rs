@@ -83,8 +83,8 @@ impl NodeConfig {
     /// Asks for the user name and the password at each connect. Use it for passwords that expire, such as the tokens of cloud services. Held locks stay
     /// valid when the password changes.
     ///
-    /// The callback is called once per attempt to connect, also with Sentinels or a cluster (with `votes=3`, once for each vote). It shares the
-    /// [timeout](NodeConfig::connect_timeout) with the rest of the attempt. After an error or a panic, the client logs the failure and tries again.
+    /// The callback is called once per attempt to connect, also with Sentinels or a cluster (with `votes=3`, once for each vote). It must return
+    /// within the [timeout](NodeConfig::connect_timeout), 1 s by default, and an attempt that takes longer calls it again. After an error or a panic, the client logs the failure and tries again.
     ///
     /// ```
     /// use redlock_quorum::NodeConfig;
@@ -145,7 +145,7 @@ impl NodeConfig {
         self
     }
 
-    /// How long the client tries to connect to this node, including the login. At most an hour. Use it for a server that is far away. The other nodes use
+    /// A hard limit for each attempt to connect to this node, including the login. At most an hour. The other nodes use
     /// the [timeout of the client](crate::RedlockBuilder::connect_timeout).
     pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
         self.connect_timeout = Some(connect_timeout);

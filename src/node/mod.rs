@@ -166,6 +166,11 @@ pub(crate) trait NodeEvents: Send + Sync + 'static {
 
     /// The node was connected again. It may have restarted and lost keys.
     fn reconnected(&self) {}
+
+    /// Returns whether the client holds a lock, and so must notice a restart of the node in time. Must not block.
+    fn holds_locks(&self) -> bool {
+        true
+    }
 }
 
 /// Receives the answers to the commands of a round.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::process::free_port;
-use super::proxy::Proxy;
+use super::proxy::{Direction, Proxy};
 use super::{PROMPT, Server, until, until_within};
 
 /// The number of hash slots.
@@ -186,6 +186,11 @@ impl RedisCluster {
             };
             proxies.iter().for_each(|proxy| proxy.cut_off(beyond.clone()));
         }
+    }
+
+    /// Adds a round trip time between the clients and all members.
+    pub fn move_away(&self, round_trip: Duration) {
+        self.proxies.iter().for_each(|[clients, _]| clients.delay(Direction::BOTH, round_trip / 2));
     }
 
     /// Connects all members and clients again.

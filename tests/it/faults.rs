@@ -512,7 +512,7 @@ async fn node_can_have_its_own_connect_timeout() {
     // The last call takes four times `QUICKLY`. Without its own timeout, the patient call would have failed by then.
     for impatient in [connecting(HOUR, Some(QUICKLY)), connecting(QUICKLY * 4, None)] {
         for (node, reason) in refused(impatient).await {
-            assert_eq!(reason, "timed out while connecting", "{node}");
+            assert!(reason.starts_with("timed out"), "{node}: {reason}");
         }
     }
     assert!(!patient.is_finished(), "the call ended before its timeout of an hour");

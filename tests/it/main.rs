@@ -15,6 +15,7 @@ mod causes;
 #[cfg(all(feature = "cli", target_os = "linux"))]
 mod cli;
 mod cluster;
+mod connecting;
 mod contention;
 mod crowded;
 mod drop;

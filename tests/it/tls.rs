@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::connecting::{at_distance, gets_a_lock, patient};
 use crate::harness::process::free_port;
+use crate::harness::proxy::Direction;
 use crate::harness::sentinels::Sentinel;
 use crate::harness::{Cluster, PROMPT, Server, over, owned, until};
 use futures::future::join_all;
@@ -184,6 +186,17 @@ async fn tls_1_2_and_1_3_are_supported() {
         let redlock = nodes(&cluster, "rediss://127.0.0.1:", |node| node.ca_certificate(authority.pem()));
         use_lock_in_every_way(&redlock.connect().await.expect(version), &cluster).await;
     }
+}
+
+#[tokio::test]
+async fn distant_server_with_tls_grants_a_lock() {
+    let authority = Authority::new("ours");
+    let cluster = cluster(1, &authority, &HERE, &NOT_ASKING).await;
+    let proxy = at_distance(cluster.servers[0].port(), Duration::from_millis(600)).await;
+    let node = NodeConfig::new(format!("rediss://{}", proxy.address())).ca_certificate(authority.pem());
+    gets_a_lock(patient(node.clone())).await;
+    proxy.hold(Direction::BOTH);
+    refused_because(patient(node), "timed out in the TLS handshake").await;
 }
 
 #[tokio::test]

@@ -129,6 +129,11 @@ impl Notifications {
         }
     }
 
+    /// See [`NodeEvents::holds_locks`].
+    pub(super) fn holds_locks(&self) -> bool {
+        self.node_events.holds_locks()
+    }
+
     /// Reports a new connection. If it is not the first one (`is_again`), the server may have lost keys in between.
     pub(super) fn connected(&self, is_again: bool) {
         if is_again {

@@ -96,9 +96,9 @@ impl Target {
     }
 
     /// Returns the same settings with the login that is valid now.
-    pub(crate) async fn with_current_login(&self) -> Result<Cow<'_, Target>, String> {
+    pub(crate) async fn with_current_login(&self, timeout: Duration) -> Result<Cow<'_, Target>, String> {
         let Some(source) = &self.login else { return Ok(Cow::Borrowed(self)) };
-        let Login { username, password } = source.ask().await?;
+        let Login { username, password } = source.pinned_until(Timer::now() + timeout).await?.ask().await?;
         let mut login = self.info.redis_settings().clone().set_password(password);
         if let Some(username) = username {
             login = login.set_username(username);

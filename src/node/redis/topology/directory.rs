@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use redis::{Pipeline, Value as Wire};
-use tokio::time::{Instant as Timer, sleep, timeout};
+use tokio::time::{Instant as Timer, sleep};
 
 use super::cluster::{SlotMap, moved_to};
 use crate::clock::{Clock, SystemClock};
@@ -51,6 +51,8 @@ pub(crate) struct Group {
     failures: BTreeMap<String, String>,
     /// The latest answer of each server, by its id, with the address that was asked. One Sentinel can have several addresses.
     answers: BTreeMap<String, (String, Answer)>,
+    /// The size in the latest answer, for errors. A slow attempt outlasts the answers.
+    last_size: usize,
     /// Empty in a cluster.
     listed: ListedSentinels,
 }
@@ -113,6 +115,7 @@ impl Group {
             unheard: BTreeSet::new(),
             failures: BTreeMap::new(),
             answers: BTreeMap::new(),
+            last_size: 1,
             listed: ListedSentinels::default(),
         };
         for host in &directory.hosts {
@@ -208,6 +211,7 @@ impl Group {
                 self.failures.insert(server.address.clone(), reason);
             }
         }
+        self.last_size = answer.group_size;
         let can_confirm = answer.can_confirm;
         self.answers.insert(answer.id.clone(), (server.address.clone(), answer));
         can_confirm
@@ -219,11 +223,11 @@ impl Group {
         reported.unwrap_or(1).max(self.listed.count())
     }
 
-    /// Returns how many servers must name the same master.
-    fn needed(&self) -> usize {
+    /// Returns how many of `size` servers must name the same master.
+    fn needed(&self, size: usize) -> usize {
         match self.lookup {
-            Lookup::Name(_) => self.size() / 2 + 1,
-            Lookup::Slot(_) => needed_masters(self.size()),
+            Lookup::Name(_) => size / 2 + 1,
+            Lookup::Slot(_) => needed_masters(size),
         }
     }
 
@@ -233,7 +237,7 @@ impl Group {
         let confirming = answers.filter(|answer| answer.can_confirm && answer.master == *master);
         let mut values: Vec<T> = confirming.map(value).collect();
         values.sort_unstable_by(|one, other| other.cmp(one));
-        values.into_iter().nth(self.needed() - 1)
+        values.into_iter().nth(self.needed(self.size()) - 1)
     }
 
     /// Returns when enough servers were asked that named this master.
@@ -259,9 +263,11 @@ impl Group {
             Lookup::Name(_) => ("Sentinel", "Sentinels"),
             Lookup::Slot(_) => ("cluster member", "masters of the Redis Cluster"),
         };
-        let mut reasons: Vec<String> = Vec::new();
+        let (mut reasons, remedy) = (Vec::<String>::new(), self.timeouts.remedy());
         for address in &self.unheard {
-            reasons.push(format!("{kind} {address}: timed out"));
+            reasons.push(format!(
+                "{kind} {address}: timed out during the discovery of the master: check this server{remedy}"
+            ));
         }
         for (address, reason) in &self.failures {
             reasons.push(format!("{kind} {address}: {reason}"));
@@ -271,9 +277,9 @@ impl Group {
         }
         reasons.sort_unstable();
         let reasons = reasons.join(", ");
-        match (self.needed(), self.size()) {
-            (_, 1) => reasons,
-            (needed, size) => format!("{needed} of {size} {group} must confirm the master: {reasons}"),
+        match self.size().max(self.last_size) {
+            1 => reasons,
+            size => format!("{} of {size} {group} must confirm the master: {reasons}", self.needed(size)),
         }
     }
 }
@@ -285,27 +291,27 @@ fn needed_masters(masters: usize) -> usize {
 
 impl DirectoryServer {
     async fn ask(&mut self, lookup: &Lookup, key: &[u8], timeouts: Timeouts) -> Result<Answer, String> {
+        // A distant server needs more than the node timeout. There is still time to replace a half-open connection.
+        let patience = timeouts.within(timeouts.node.max(INTERVAL));
         if let Some(mut connection) = self.connection.take()
-            && let Ok(Ok(answer)) = timeout(timeouts.node, self.ask_on(&mut connection, lookup, key)).await
+            && let Ok(answer) = self.ask_on(&mut connection, lookup, key, patience).await
         {
             self.connection = Some(connection);
             return Ok(answer);
         }
         // The connection may have been lost, so try another one before the next pause.
         let target = self.target.for_attempt(Timer::now() + timeouts.connect).await?;
+        // The other half of an attempt is for the connection to the master.
+        let timeouts = timeouts.within(timeouts.max_attempt() / 2);
         let connected = async {
             let mut connection = connect_to(&target, timeouts).await?;
-            let answer = self.ask_on(&mut connection, lookup, key).await?;
+            let answer = self.ask_on(&mut connection, lookup, key, timeouts).await?;
             Ok::<_, HandshakeError>((connection, answer))
         };
-        match timeout(timeouts.connect / 2, connected).await {
-            Ok(Ok((connection, answer))) => {
-                self.connection = Some(connection);
-                Ok(answer)
-            }
-            Ok(Err(error)) => Err(self.target.printable(&error.into_reason())),
-            Err(_) => Err("timed out".to_owned()),
-        }
+        let (connection, answer) =
+            connected.await.map_err(|error| self.target.printable(&error.into_reason()))?;
+        self.connection = Some(connection);
+        Ok(answer)
     }
 
     async fn ask_on(
@@ -313,9 +319,10 @@ impl DirectoryServer {
         connection: &mut Connection,
         lookup: &Lookup,
         key: &[u8],
+        timeouts: Timeouts,
     ) -> Result<Answer, HandshakeError> {
         let part = match lookup {
-            Lookup::Name(master) => return ask_sentinel(connection, &master.name).await,
+            Lookup::Name(master) => return ask_sentinel(connection, &master.name, timeouts).await,
             Lookup::Slot(part) => part,
         };
         let asked_at = SystemClock.now();
@@ -324,13 +331,13 @@ impl DirectoryServer {
         {
             let (mut question, mut replies) = (Pipeline::new(), Vec::new());
             question.cmd("EXISTS").arg(key);
-            ask(connection, &question, &mut replies).await?;
+            ask(connection, &question, &mut replies, timeouts).await?;
             if moved_to(&replies[0]) == Some(announced.as_str()) {
                 return Ok(Answer { asked_at, ..answer.clone() });
             }
             // For example `CLUSTERDOWN`, while the cluster replaces any of its masters.
         }
-        let list = ask_member(connection, &self.target, part, self.is_configured).await?;
+        let list = ask_member(connection, &self.target, part, self.is_configured, timeouts).await?;
         let answer = list.answer.clone();
         self.list = Some(list);
         Ok(answer)
@@ -343,9 +350,10 @@ async fn ask_member(
     member: &Target,
     part: &ClusterPart,
     is_configured: bool,
+    timeouts: Timeouts,
 ) -> Result<MasterList, HandshakeError> {
     let (asked_at, asked) = (SystemClock.now(), member.address());
-    let map = slot_map(connection, member).await?;
+    let map = slot_map(connection, member, timeouts).await?;
     let masters = map.masters();
     let Some(master) = map.servers_of(part.tag.slot()).first() else {
         let reason = format!("no server has the hash slot {} of the Redis Cluster", part.tag.slot());
@@ -379,8 +387,9 @@ async fn ask_member(
 pub(crate) async fn slot_map(
     connection: &mut Connection,
     member: &Target,
+    timeouts: Timeouts,
 ) -> Result<SlotMap, HandshakeError> {
-    let reply = ask_for_slots(connection).await?;
+    let reply = ask_for_slots(connection, timeouts).await?;
     if let Some(map) = SlotMap::read(&reply, &member.address()) {
         return Ok(map);
     }
@@ -409,14 +418,18 @@ pub(crate) async fn slot_map(
 /// | `num-other-sentinels` | Includes dead ones until `SENTINEL RESET`. 0 after a start without a saved configuration, until the others send a message: every 2 s. |
 /// | `quorum` | A setting. The group cannot be smaller, or it could never replace a master. |
 /// | `SENTINELS`: `runid`, `ip`, `port` | As the other Sentinel announced itself, even if it is dead. `port` is 0 if the address is known to be wrong. |
-async fn ask_sentinel(connection: &mut Connection, name: &str) -> Result<Answer, HandshakeError> {
+async fn ask_sentinel(
+    connection: &mut Connection,
+    name: &str,
+    timeouts: Timeouts,
+) -> Result<Answer, HandshakeError> {
     let asked_at = SystemClock.now();
     let mut questions = Pipeline::new();
     questions.cmd("SENTINEL").arg("MYID");
     questions.cmd("SENTINEL").arg("MASTER").arg(name);
     questions.cmd("SENTINEL").arg("SENTINELS").arg(name);
     let mut replies = Vec::new();
-    ask(connection, &questions, &mut replies).await?;
+    ask(connection, &questions, &mut replies, timeouts).await?;
     let refusal = |reply: &Wire| match reply {
         Wire::ServerError(error) => Some(format!("{} {}", error.code(), error.details().unwrap_or_default())),
         _ => None,

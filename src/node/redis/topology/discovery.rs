@@ -29,7 +29,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::{Instant as Timer, timeout};
+use tokio::time::{Instant as Timer, timeout, timeout_at};
 
 use super::directory::{CONFIRMED_FOR, Group, SETTLED};
 use super::votes::{self, Disagreement};
@@ -71,8 +71,7 @@ impl ConfirmedMaster {
                 }
             }
         };
-        // The other half of the time is for the connection to the master.
-        match timeout(timeouts.connect / 2, found).await {
+        match timeout_at(timeouts.deadline(), found).await {
             Ok(Some((address, promotion))) => Ok(ConfirmedMaster { address, promotion, group }),
             _ => Err(group.reason()),
         }
@@ -121,11 +120,10 @@ pub(crate) async fn establish(
     node: &Target,
     timeouts: Timeouts,
     notifications: &Notifications,
-    deadline: Timer,
     is_read_only: bool,
 ) -> Result<Established, String> {
-    // Before the caller ends the attempt, so that the error can name the silent server.
-    let deadline = deadline - timeouts.connect / 10;
+    let timeouts = timeouts.within(timeouts.max_attempt());
+    let node = &node.for_attempt(Timer::now() + timeouts.connect).await?;
     let Some(directory) = node.directory() else {
         let mut link = link_to(node, timeouts, notifications).await?;
         if link.mode.as_deref() == Some("cluster") {
@@ -133,10 +131,29 @@ pub(crate) async fn establish(
             let unfit = Some(format!("is a member of a Redis Cluster: write {address}"));
             return Ok(Established { link, master: None, unfit });
         }
-        let promotion = link.promotion(notifications).await.map_err(HandshakeError::into_reason)?;
+        let promotion = link.promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
         set_promotion(&mut link, promotion);
         return Ok(Established { link, master: None, unfit: None });
     };
+    let attempt = || link_to_master(node, directory, timeouts, notifications, is_read_only);
+    match attempt().await? {
+        // A stall of the servers outlasts a confirmation, although the master stays the same.
+        Err(Unconfirmed(_)) if !timeouts.is_hard_limit => attempt().await?,
+        result => result,
+    }
+    .map_err(|Unconfirmed(reason)| reason)
+}
+
+/// The confirmation of the master has ended during the handshake. Contains the reason.
+struct Unconfirmed(String);
+
+async fn link_to_master(
+    node: &Target,
+    directory: &Directory,
+    timeouts: Timeouts,
+    notifications: &Notifications,
+    is_read_only: bool,
+) -> Result<Result<Established, Unconfirmed>, String> {
     let mut master = ConfirmedMaster::find(directory, timeouts, notifications).await?;
     let (server, promotion) = (node.at(&master.address)?, master.promotion);
     let at_server = |reason: String| format!("{}: {reason}", server.address());
@@ -149,7 +166,7 @@ pub(crate) async fn establish(
         let promotion = match &directory.lookup {
             Lookup::Name(_) => Some(promotion),
             Lookup::Slot(part) => {
-                match votes::agree(part, &server, &mut link, timeouts, deadline, is_read_only).await {
+                match votes::agree(part, &server, &mut link, timeouts, is_read_only).await {
                     Ok(()) => {}
                     Err(Disagreement::Unfit(reason)) => return Ok((link, Some(reason))),
                     Err(Disagreement::Because(reason)) => return Err(reason),
@@ -157,7 +174,7 @@ pub(crate) async fn establish(
                 if link.run_id.is_none() && has_other_masters {
                     link.settled_at = Some(SystemClock.now() + SETTLED);
                 }
-                settled_promotion(part, &mut link, notifications).await.map_err(at_server)?
+                settled_promotion(part, &mut link, notifications, timeouts).await.map_err(at_server)?
             }
         };
         set_promotion(&mut link, promotion);
@@ -165,10 +182,10 @@ pub(crate) async fn establish(
     };
     let (link, unfit) = tokio::select! {
         biased;
-        reason = master.watch(drop) => Err(at_server(reason.to_owned())),
-        linked = linked => linked,
-    }?;
-    Ok(Established { link, master: Some(master), unfit })
+        reason = master.watch(drop) => return Ok(Err(Unconfirmed(at_server(reason.to_owned())))),
+        linked = linked => linked?,
+    };
+    Ok(Ok(Established { link, master: Some(master), unfit }))
 }
 
 /// If the listed Sentinels of a node belong to separate groups, returns which master each of them names.
@@ -191,8 +208,9 @@ async fn settled_promotion(
     part: &ClusterPart,
     link: &mut Link,
     notifications: &Notifications,
+    timeouts: Timeouts,
 ) -> Result<Option<Promotion>, String> {
-    let stored = link.promotion(notifications).await.map_err(HandshakeError::into_reason)?;
+    let stored = link.promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
     let Some(identity) = link.promoted() else { return Ok(None) };
     let (promotion, reason) = match stored {
         Some(stored) => (stored, "less than 2 s ago, so other clients may still use the former master"),

@@ -18,7 +18,7 @@ use futures::future::select_ok;
 use futures::stream::{FuturesUnordered, StreamExt};
 use redis::{Cmd, Pipeline, Value as Wire, cmd};
 use tokio::sync::oneshot;
-use tokio::time::{Instant as Timer, timeout, timeout_at};
+use tokio::time::timeout;
 
 use super::cluster::{SlotMap, importing_server};
 use super::directory::slot_map;
@@ -69,7 +69,7 @@ struct Votes<'a> {
     timeouts: Timeouts,
 }
 
-/// Checks the number of votes, once for each client, and stores the copy of this vote after each connect. Gives up at `deadline`.
+/// Checks the number of votes, once for each client, and stores the copy of this vote after each connect.
 ///
 /// A read-only client stores nothing. It can go on without a stored number, because it acquires no lock.
 pub(crate) async fn agree(
@@ -77,20 +77,19 @@ pub(crate) async fn agree(
     server: &Target,
     link: &mut Link,
     timeouts: Timeouts,
-    deadline: Timer,
     is_read_only: bool,
 ) -> Result<(), Disagreement> {
     let at_server = |error: HandshakeError| {
         Disagreement::Because(format!("{}: {}", server.address(), error.into_reason()))
     };
     if *lock(&part.agreement) == Agreement::Unknown {
-        let map = slot_map(&mut link.connection, server).await.map_err(at_server)?;
+        let map = slot_map(&mut link.connection, server, timeouts).await.map_err(at_server)?;
         let votes = Votes { server, map, timeouts };
         // Before the number is stored: it would lock out the clients that follow the advice.
         if part.votes == 3 {
             votes.check_masters().map_err(Disagreement::Unfit)?;
         }
-        let found = votes.check(part, deadline, is_read_only).await?;
+        let found = votes.check(part, is_read_only).await?;
         let mut agreement = lock(&part.agreement);
         *agreement = found.max(*agreement);
     }
@@ -98,14 +97,14 @@ pub(crate) async fn agree(
         // A refusal is ignored: the copy is only needed in a failure, and the next client tries again.
         let mut question = Pipeline::new();
         question.cmd("SET").arg(copy_key(&part.tag)).arg(3).arg("NX");
-        ask(&mut link.connection, &question, &mut Vec::new()).await.map_err(at_server)?;
+        ask(&mut link.connection, &question, &mut Vec::new(), timeouts).await.map_err(at_server)?;
     }
     Ok(())
 }
 
 /// Returns the number of votes that works in the cluster of a server: the stored one, or else 3 if the votes are on three masters.
 pub(crate) async fn recommended(server: &Target, link: &mut Link, timeouts: Timeouts) -> usize {
-    let Ok(map) = slot_map(&mut link.connection, server).await else { return 1 };
+    let Ok(map) = slot_map(&mut link.connection, server, timeouts).await else { return 1 };
     let votes = Votes { server, map, timeouts };
     let is_three =
         match timeout(timeouts.connect / 2, votes.at_master(&HashTag::new(DEFAULT_TAG), None)).await {
@@ -152,13 +151,8 @@ impl Votes<'_> {
     }
 
     /// Compares the stored number with that of this client.
-    async fn check(
-        &self,
-        part: &ClusterPart,
-        deadline: Timer,
-        is_read_only: bool,
-    ) -> Result<Agreement, Disagreement> {
-        let (tag, mut failure) = (&part.shared_tag, "timed out".to_owned());
+    async fn check(&self, part: &ClusterPart, is_read_only: bool) -> Result<Agreement, Disagreement> {
+        let (tag, mut failure) = (&part.shared_tag, String::new());
         let (failed, has_failed) = oneshot::channel();
         let by_key = async {
             let stored = self.at_master(tag, (!is_read_only).then_some(part.votes)).await;
@@ -171,8 +165,7 @@ impl Votes<'_> {
             let _ = timeout(self.patience(), has_failed).await;
             Ok((Stored::Number(self.without_master(part).await?), Agreement::ByCopy))
         };
-        let found = timeout_at(deadline, select_ok([by_key.boxed(), by_copy.boxed()])).await;
-        let found = found.ok().and_then(Result::ok).map(|(found, _)| found);
+        let found = select_ok([by_key.boxed(), by_copy.boxed()]).await.ok().map(|(found, _)| found);
         let master = self.master_of(tag).map_or_else(|_| String::new(), |master| format!(" on {master}"));
         let key = format!("{}{master}", key(tag));
         Err(Disagreement::Because(match found {
@@ -199,7 +192,7 @@ impl Votes<'_> {
         }))
     }
 
-    /// A master that is silent for this long counts as unreachable. The rest of the attempt is for the copies.
+    /// If the master is silent for this long, the client also asks for the copies.
     fn patience(&self) -> Duration {
         self.timeouts.connect / 4
     }
@@ -261,7 +254,7 @@ impl Votes<'_> {
         let asked = async {
             let mut connection = connect_to(&member, self.timeouts).await?;
             let mut replies = Vec::new();
-            ask(&mut connection, &questions, &mut replies).await?;
+            ask(&mut connection, &questions, &mut replies, self.timeouts).await?;
             let reply = replies.pop().unwrap_or(Wire::Nil);
             Ok((replies.pop().unwrap_or(Wire::Nil), reply))
         };
