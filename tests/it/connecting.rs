@@ -181,4 +181,19 @@ mod resolver {
         let error = connect_by_name(&server, &impatient).await.expect_err("a hard limit");
         assert!(error.contains("timed out while looking up the host name"), "{error}");
     }
+
+    #[tokio::test]
+    async fn silent_first_address_is_skipped() {
+        let server = Server::start().await;
+        // A listener with a full queue drops each new packet.
+        let (socket, silent) =
+            (tokio::net::TcpSocket::new_v4().expect("a socket"), ([127, 0, 0, 2], server.port()).into());
+        socket.bind(silent).expect("a free address");
+        let _listener = socket.listen(0).expect("a bound socket");
+        let _filler = TcpStream::connect(silent).await.expect("room for one connection");
+        let both = [("RESOLVER_FIRST", "127.0.0.2"), ("RESOLVER_SECOND", "127.0.0.1")];
+        connect_by_name(&server, &both).await.expect("the second address works");
+        let error = connect_by_name(&server, &both[..1]).await.expect_err("no address works");
+        assert!(error.contains("timed out while opening the TCP connection"), "{error}");
+    }
 }
