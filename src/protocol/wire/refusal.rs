@@ -23,6 +23,9 @@ pub enum Unknown {
     SharedMaster(Arc<str>),
 }
 
+/// The cause of [`Unknown::NotConnected`] after the client has closed a silent connection.
+pub const SILENT_CONNECTION: &str = "no answer for three node timeouts";
+
 pub const SHARED_MASTER_REMEDY: &str = "move one of these hash slots to a master without a vote";
 
 impl Unknown {
