@@ -403,3 +403,25 @@ async fn diagnose_reports_a_missing_script_until_it_is_loaded() {
         assert_eq!(redlock.diagnose().await.voting(), 1);
     }
 }
+
+/// Hundreds of clients can reconnect at once, and compiling the scripts would be most of the work of the server.
+#[tokio::test]
+async fn scripts_are_loaded_once_for_each_server_process() {
+    let mut cluster = Cluster::start(1).await;
+    let received = async |server: &Server| -> u64 {
+        server.info("stats", "total_net_input_bytes").await.parse().expect("a number")
+    };
+    let scripts = async |server: &Server| server.info("memory", "number_of_cached_scripts").await;
+    let first = cluster.redlock().await;
+    let (before, all) = (received(&cluster.servers[0]).await, scripts(&cluster.servers[0]).await);
+    let _second = cluster.redlock().await;
+    let handshake = received(&cluster.servers[0]).await - before;
+    assert!(handshake < 2_000, "the second client has sent {handshake} bytes");
+
+    cluster.servers[0].restart_empty().await;
+    until("all scripts after a restart", async || scripts(&cluster.servers[0]).await == all).await;
+    cluster.servers[0].type_in::<()>("SCRIPT FLUSH").await;
+    let _third = cluster.redlock().await;
+    assert_eq!(scripts(&cluster.servers[0]).await, all, "after a flush");
+    drop(first);
+}

@@ -143,7 +143,7 @@ static EXTEND_FENCED: Script = fenced!("scripts/extend.lua");
 /// Not in [`SCRIPTS`], because few servers need it.
 pub(super) static MASTER_SINCE: Script = script!(include_str!("scripts/master_since.lua"));
 
-/// The scripts that are loaded on each new connection.
+/// The scripts that are loaded into each new server process.
 pub(super) static SCRIPTS: [&Script; 12] = [
     &EXTEND,
     &RELEASE,
@@ -158,6 +158,13 @@ pub(super) static SCRIPTS: [&Script; 12] = [
     &EXTEND_FENCED,
     &READERS,
 ];
+
+/// An empty script that is loaded after all [`SCRIPTS`], and whose text depends on them. If a server can run it, it has them. Unlike
+/// `SCRIPT EXISTS`, this test needs no further ACL permission.
+pub(super) static ALL_LOADED: LazyLock<String> = LazyLock::new(|| {
+    let all = redis::Script::new(&SCRIPTS.map(|script| script.text).concat());
+    format!("-- {} {}", env!("CARGO_PKG_NAME"), all.get_hash())
+});
 
 /// How a script is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
