@@ -115,6 +115,17 @@ async fn client_without_locks_waits_for_its_slow_attempt() {
 }
 
 #[tokio::test]
+async fn client_without_locks_backs_off_from_a_slow_server() {
+    let ((silent, port), started) = (silent_server().await, Instant::now());
+    let builder = patient(format!("127.0.0.1:{port}")).connect_timeout(QUICKLY);
+    let (_redlock, mut attempts) = (builder.connect_lazy().expect("valid settings"), Vec::new());
+    for _ in 0..4 {
+        attempts.push(next_attempt(&silent).await);
+    }
+    assert!(started.elapsed() > Duration::from_secs(3), "four attempts in {:?}", started.elapsed());
+}
+
+#[tokio::test]
 async fn timeout_names_its_step_and_remedy() {
     let (_silent, port) = silent_server().await;
     for (address, step) in [
