@@ -170,12 +170,10 @@ mod resolver {
     });
 
     /// Makes one attempt to connect to a server by name. Returns the error message.
-    async fn connect_by_name(server: &Server, variables: &[(&str, &str)]) -> Result<(), String> {
+    async fn connect_by_name(port: u16, variables: &[(&str, &str)]) -> Result<(), String> {
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
         command.args(["status", "job"]).env("LD_PRELOAD", &*LIBRARY);
-        command
-            .env("REDLOCK_NODES", format!("locks.test:{}", server.port()))
-            .env("REDLOCK_NODE_TIMEOUT", "2s");
+        command.env("REDLOCK_NODES", format!("locks.test:{port}")).env("REDLOCK_NODE_TIMEOUT", "2s");
         command
             .env("RESOLVER_SECONDS", "0")
             .env("RESOLVER_FIRST", "127.0.0.1")
@@ -187,9 +185,9 @@ mod resolver {
     #[tokio::test]
     async fn lookup_of_five_seconds_is_awaited() {
         let server = Server::start().await;
-        connect_by_name(&server, &[("RESOLVER_SECONDS", "5")]).await.expect("the server is healthy");
+        connect_by_name(server.port(), &[("RESOLVER_SECONDS", "5")]).await.expect("the server is healthy");
         let impatient = [("RESOLVER_SECONDS", "5"), ("REDLOCK_CONNECT_TIMEOUT", "200ms")];
-        let error = connect_by_name(&server, &impatient).await.expect_err("a hard limit");
+        let error = connect_by_name(server.port(), &impatient).await.expect_err("a hard limit");
         assert!(error.contains("timed out while looking up the host name"), "{error}");
     }
 
@@ -203,8 +201,19 @@ mod resolver {
         let _listener = socket.listen(0).expect("a bound socket");
         let _filler = TcpStream::connect(silent).await.expect("room for one connection");
         let both = [("RESOLVER_FIRST", "127.0.0.2"), ("RESOLVER_SECOND", "127.0.0.1")];
-        connect_by_name(&server, &both).await.expect("the second address works");
-        let error = connect_by_name(&server, &both[..1]).await.expect_err("no address works");
+        connect_by_name(server.port(), &both).await.expect("the second address works");
+        let error = connect_by_name(server.port(), &both[..1]).await.expect_err("no address works");
         assert!(error.contains("timed out while opening the TCP connection"), "{error}");
+    }
+
+    /// The server may have stalled, and have been replaced by its replica meanwhile.
+    #[tokio::test]
+    async fn name_that_moves_during_a_slow_handshake_is_not_trusted() {
+        let server = Server::start().await;
+        let proxy = at_distance(server.port(), Duration::from_millis(1_100)).await;
+        let error =
+            connect_by_name(proxy.port(), &[("RESOLVER_LATER", "127.0.0.2")]).await.expect_err("moved");
+        assert!(error.contains("no longer has the address 127.0.0.1"), "{error}");
+        connect_by_name(proxy.port(), &[("REDLOCK_NODE_TIMEOUT", "2500ms")]).await.expect("the same address");
     }
 }

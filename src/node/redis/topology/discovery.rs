@@ -133,6 +133,7 @@ pub(crate) async fn establish(
         }
         let promotion = link.promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
         set_promotion(&mut link, promotion);
+        link.confirm_route(timeouts).await.map_err(HandshakeError::into_reason)?;
         return Ok(Established { link, master: None, unfit: None });
     };
     let attempt = || link_to_master(node, directory, timeouts, notifications, is_read_only);
