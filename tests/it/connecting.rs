@@ -143,6 +143,19 @@ async fn timeout_names_its_step_and_remedy() {
 }
 
 #[tokio::test]
+async fn unfinished_first_attempt_names_its_step() {
+    let (_silent, port) = silent_server().await;
+    for (address, step) in [
+        (format!("127.0.0.1:{port}"), "still connecting (logging in)"),
+        (format!("redis+cluster://127.0.0.1:{port}"), "still connecting (discovering the master)"),
+    ] {
+        let redlock = patient(address).connect_timeout(PROMPT * 4).node_timeout(QUICKLY).connect_lazy();
+        let redlock = redlock.expect("valid settings");
+        until(step, async || redlock.diagnose().await.nodes()[0].trouble() == Some(step)).await;
+    }
+}
+
+#[tokio::test]
 async fn timeout_of_a_blocked_thread_does_not_blame_the_server() {
     let (silent, port) = silent_server().await;
     let builder = patient(format!("127.0.0.1:{port}")).connect_timeout(Duration::from_secs(2));

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::progress::Progress;
+
 /// The state of the connection.
 #[derive(Clone, Debug)]
 pub(crate) enum ConnectionState {
     /// The first attempt to connect is running.
-    Connecting,
+    Connecting(Progress),
     Up(Peer),
     Down(String),
     /// The server was reached, but it can never vote. The task keeps trying, because the address may lead to another
@@ -19,7 +21,7 @@ pub(crate) enum ConnectionState {
 impl ConnectionState {
     /// Waits for the end of the first attempt to connect. Returns whether it was successful.
     pub(crate) async fn first_attempt_succeeds(state: &mut watch::Receiver<ConnectionState>) -> bool {
-        match state.wait_for(|state| !matches!(state, ConnectionState::Connecting)).await {
+        match state.wait_for(|state| !matches!(state, ConnectionState::Connecting(_))).await {
             Ok(state) => matches!(*state, ConnectionState::Up(_)),
             Err(_) => false,
         }
@@ -28,7 +30,7 @@ impl ConnectionState {
     /// Returns why the node is not connected, as text for users.
     pub(crate) fn reason(&self) -> Option<String> {
         match self {
-            ConnectionState::Connecting => Some("still connecting".to_owned()),
+            ConnectionState::Connecting(progress) => Some(progress.in_words()),
             ConnectionState::Up(_) => None,
             ConnectionState::Down(reason) | ConnectionState::Unfit(reason) => Some(reason.clone()),
         }

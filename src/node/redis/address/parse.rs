@@ -15,6 +15,7 @@ use crate::config::address::{
 use crate::config::login::{LoginSource, check_length};
 use crate::config::node::{NodeConfig, PasswordFiles, check_connect_timeout};
 use crate::config::redact::without_password;
+use crate::node::redis::progress::Progress;
 #[cfg(feature = "tls")]
 use crate::node::redis::transport::tls::Tls;
 use crate::protocol::text::SettingsError;
@@ -157,6 +158,7 @@ impl Target {
             is_sentinel: false,
             appendfsync_always: config.appendfsync_always || appendfsync_always,
             connect_timeout: config.connect_timeout,
+            progress: Progress::default(),
             #[cfg(feature = "tls")]
             tls,
         })

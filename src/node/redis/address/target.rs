@@ -9,6 +9,7 @@ use tokio::time::Instant as Timer;
 
 use super::lookup::{Address, ClusterPart, Lookup};
 use crate::config::login::{Login, LoginSource};
+use crate::node::redis::progress::Progress;
 #[cfg(feature = "tls")]
 use crate::node::redis::transport::tls::Tls;
 use crate::protocol::text::printable;
@@ -31,6 +32,8 @@ pub(crate) struct Target {
     pub(super) is_sentinel: bool,
     pub(super) appendfsync_always: bool,
     pub(super) connect_timeout: Option<Duration>,
+    /// Shared by a node and its master, but not by the servers that name the master.
+    pub(super) progress: Progress,
     #[cfg(feature = "tls")]
     pub(super) tls: Option<Tls>,
 }
@@ -51,6 +54,15 @@ impl Target {
             tls: self.tls.as_ref().map(|tls| tls.with_host(&address.host)).transpose()?,
             ..self.clone()
         })
+    }
+
+    /// The votes of a cluster are clones of one target, but each connects by itself.
+    pub(crate) fn with_own_progress(self) -> Target {
+        Target { progress: Progress::default(), ..self }
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.progress
     }
 
     /// Returns the address that the user has configured.

@@ -155,6 +155,7 @@ async fn link_to_master(
     notifications: &Notifications,
     is_read_only: bool,
 ) -> Result<Result<Established, Unconfirmed>, String> {
+    node.progress().set("discovering the master");
     let mut master = ConfirmedMaster::find(directory, timeouts, notifications).await?;
     let (server, promotion) = (node.at(&master.address)?, master.promotion);
     let at_server = |reason: String| format!("{}: {reason}", server.address());
