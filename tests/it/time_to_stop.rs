@@ -267,7 +267,7 @@ async fn guard_dropped_after_run_until_lost_keeps_its_keys() {
                 "set" => _ = work.await.expect_err("lost"),
                 "spawned" => _ = tokio::spawn(work).await.expect("no panic").expect_err("lost"),
                 _ => {
-                    _ = futures::future::select(Box::pin(sleep(VALIDITY - SECOND / 2)), Box::pin(work)).await
+                    _ = futures::future::select(Box::pin(sleep(VALIDITY - SECOND / 2)), Box::pin(work)).await;
                 }
             }
             assert!(guard.is_lost() && guard.handle().is_lost() && guard.is_valid(), "{kind}");
