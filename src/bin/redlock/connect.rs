@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join;
 use redlock_quorum::{ConnectError, Diagnosis, NodeDiagnosis, Redlock, RedlockBuilder, Severity};
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::ProgramOptions;
 use crate::messages::warn;
@@ -94,6 +94,7 @@ const SILENT_FOR: Duration = Duration::from_secs(3);
 pub(crate) async fn explain<T>(
     redlock: &Redlock,
     program: &ProgramOptions,
+    limit: TimeLimit,
     run: impl Future<Output = T>,
 ) -> T {
     let later = async {
@@ -111,9 +112,17 @@ pub(crate) async fn explain<T>(
             }
         }
     };
+    let start = async {
+        let explained = explain_start(redlock, program.verbose);
+        match limit {
+            // A server that hangs must not delay the end of the command.
+            TimeLimit::Until(_) => _ = timeout(limit.left(), explained).await,
+            TimeLimit::Once | TimeLimit::Never => explained.await,
+        }
+    };
     tokio::select! {
         biased;
-        (result, ()) = join(run, explain_start(redlock, program.verbose)) => result,
+        (result, ()) = join(run, start) => result,
         () = later => unreachable!("it waits forever"),
     }
 }

@@ -7,8 +7,8 @@ use redlock_quorum::{JobStatus, Once, OnceJob, Redlock, Skipped};
 
 use crate::EXIT_HELD;
 use crate::child::{Ended, Variables};
-use crate::messages::{printable, shell_word, warn};
-use crate::settings::{is_unexpanded, name, period};
+use crate::messages::{printable, warn};
+use crate::settings::{ConnectionOptions, is_unexpanded, name, period};
 
 #[derive(Args)]
 #[group(required = true, multiple = false)]
@@ -114,12 +114,13 @@ impl JobOptions {
         outcome: &Once<Result<Ended, Ended>>,
         job: &OnceJob,
         lock: &str,
+        connection: &ConnectionOptions,
         verbose: bool,
     ) {
         let recorded = |reason: &str| {
             warn(format_args!(
-                "the program was asked to stop and may not have finished, but the job is recorded as done, because {reason}. To run it again: redlock release {}",
-                shell_word(lock.as_bytes())
+                "the program was asked to stop and may not have finished, but the job is recorded as done, because {reason}. To run it again: {}",
+                connection.release_command(lock)
             ));
         };
         match outcome {
@@ -136,8 +137,8 @@ impl JobOptions {
                 let or_started = if self.at_most_once { ", or was started then" } else { "" };
                 match job.inspect().await {
                     Ok(status) if status.is_done() => warn(format_args!(
-                        "not run, because the job is {status}{or_started}. To run it again: redlock release {}",
-                        shell_word(status.lock_name().as_bytes())
+                        "not run, because the job is {status}{or_started}. To run it again: {}",
+                        connection.release_command(status.lock_name())
                     )),
                     // The next period has just begun, or the servers do not answer.
                     _ => warn("not run, because the job is done"),

@@ -99,7 +99,7 @@ enum Verb {
         /// Do not wait if another client holds the lock, or if the servers do not answer
         #[arg(short, long)]
         nonblock: bool,
-        /// Wait no longer than this, for example 30s. Includes the time to reach the servers
+        /// Wait no longer than this, for example 30s. Includes the time to reach the servers, which is at most 10s
         #[arg(short, long, value_name = "TIME", value_parser = duration, conflicts_with = "nonblock")]
         wait: Option<Duration>,
         /// The exit code if another client holds the lock
@@ -204,13 +204,13 @@ impl KindOptions {
 
 #[derive(Args)]
 struct ProgramOptions {
-    /// Stop the program after this time, for example 1h
+    /// Send TERM to the program after this time, for example 1h. It then has the time of --grace to end
     #[arg(long, value_name = "TIME", value_parser = duration)]
     max_time: Option<Duration>,
     /// How long the program may continue after the signal TERM or INT. Then it is killed
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     grace: Duration,
-    /// What to do if too few servers answer: fail, or run the program without a lock. It does not run beside a holder that was just seen
+    /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of the wait. It does not run beside a holder that was just seen
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = IfUnreachable::Fail)]
     if_unreachable: IfUnreachable,
     /// Print who holds the lock, how long the wait was, and why the program does not run
@@ -349,7 +349,7 @@ async fn execute(mut options: Options) -> Result<ExitCode, CommandError> {
             };
             let run = run_with_lock(kind.lock(&redlock, name), limit.left(), work);
             let watch = program.sighting.watch(&redlock, name, kind, &program.has_started);
-            match program.supervise(&redlock, watch, run).await {
+            match program.supervise(&redlock, limit, watch, run).await {
                 Ok(Some(ended)) => Ok(ended.exit_code()),
                 Ok(None) | Err(RunError::Acquire(AcquireError::Held(_))) => {
                     let name = printable(name);
@@ -373,9 +373,9 @@ async fn execute(mut options: Options) -> Result<ExitCode, CommandError> {
             let watch = join_all(
                 job_options.conflicts(name).map(async |lock| program.sighting.look(&redlock, &lock).await),
             );
-            match program.supervise(&redlock, watch, job.clone().run(work)).await {
+            match program.supervise(&redlock, limit, watch, job.clone().run(work)).await {
                 Ok(outcome) => {
-                    job_options.explain(&outcome, &job, &lock, program.verbose).await;
+                    job_options.explain(&outcome, &job, &lock, &options.connection, program.verbose).await;
                     Ok(match outcome {
                         Once::Ran(Ok(ended) | Err(ended)) | Once::NotRecorded(Ok(ended) | Err(ended)) => {
                             ended.exit_code()
@@ -558,7 +558,13 @@ impl Verb {
 impl ProgramOptions {
     /// Awaits a call that acquires a lock and runs the program. Meanwhile, explains the wait and handles signals. `watch` updates the
     /// sighting, and runs only if the program may start without a lock.
-    async fn supervise<T>(&self, redlock: &Redlock, watch: impl Future, run: impl Future<Output = T>) -> T {
+    async fn supervise<T>(
+        &self,
+        redlock: &Redlock,
+        limit: TimeLimit,
+        watch: impl Future,
+        run: impl Future<Output = T>,
+    ) -> T {
         let watch = async {
             if self.if_unreachable == IfUnreachable::Run {
                 watch.await;
@@ -572,7 +578,7 @@ impl ProgramOptions {
                 result = run => result,
             }
         };
-        signals::release_on_signal(redlock, &self.has_started, explain(redlock, self, run)).await
+        signals::release_on_signal(redlock, &self.has_started, explain(redlock, self, limit, run)).await
     }
 
     async fn run_locked(&self, redlock: &Redlock, lock: LockHandle, variables: Variables) -> Ended {

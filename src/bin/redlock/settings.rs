@@ -12,7 +12,7 @@ use redlock_quorum::RedlockBuilder;
 
 use crate::CommandError;
 use crate::duration::parse_duration;
-use crate::messages::warn;
+use crate::messages::{shell_word, warn};
 use crate::names::{NAMES, NODES, check_name, misspelled_variables};
 
 /// Used if neither `--config` nor `REDLOCK_NODES` is set.
@@ -32,6 +32,15 @@ pub(crate) struct ConnectionOptions {
 }
 
 impl ConnectionOptions {
+    /// Returns the command that deletes a lock on the same servers, for a message.
+    pub(crate) fn release_command(&self, lock: &str) -> String {
+        let config =
+            self.config.as_ref().map(|file| std::path::absolute(file).unwrap_or_else(|_| file.clone()));
+        let option = |file: PathBuf| format!(" --config {}", shell_word(file.as_os_str().as_encoded_bytes()));
+        let config = config.map(option).unwrap_or_default();
+        format!("redlock release {}{config}", shell_word(lock.as_bytes()))
+    }
+
     pub(crate) fn builder(&self) -> Result<RedlockBuilder, CommandError> {
         let default = Path::new(DEFAULT_FILE);
         if self.config.is_some() {

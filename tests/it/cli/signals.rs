@@ -105,3 +105,11 @@ async fn job_recorded_after_a_signal_names_its_release_command() {
     // The documented way to stop without a record.
     assert_eq!(run(&cluster, &["once", "e", "--slot", "1", "--", "echo", "ran"]).await.1, "ran\n");
 }
+
+#[tokio::test]
+async fn release_command_in_a_message_uses_the_same_settings_file() {
+    let (cluster, default) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let command = start_job(&cluster, &["a", "--slot", "1"], "0").await;
+    kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
+    assert!(follow_advice(&default, &output_of(command).await.stderr).await);
+}
