@@ -35,6 +35,8 @@ impl fmt::Display for Skipped {
 }
 
 /// The result of a job. Only a successful job is recorded as done.
+///
+/// Only the outer `Result` counts: `Ok(Err(..))`, as from a `timeout` around a job that fails, is a success.
 #[diagnostic::on_unimplemented(message = "a job must return `()` or a `Result`, not `{Self}`")]
 pub trait JobResult {
     /// Returns whether the job was successful.
