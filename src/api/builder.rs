@@ -145,7 +145,10 @@ impl RedlockBuilder {
         self
     }
 
-    /// How long a client waits for the reply of a node: 200 ms by default, or a quarter of the ttl if that is shorter.
+    /// Sets a hard limit for the reply of each node. Set it only if a call must fail quickly, or if your servers need more than the default.
+    ///
+    /// By default, a client waits for a quorum for a quarter of the time in which it could use the lock: 2.2 s, and never more than 2.5 s. Once a quorum
+    /// has replied, it waits for the other nodes for 200 ms, or a quarter of the ttl if that is shorter. **So a value below 2.2 s shortens the wait.**
     pub fn node_timeout(mut self, node_timeout: Duration) -> Self {
         self.config.options.node_timeout = Some(node_timeout);
         self

@@ -212,8 +212,8 @@ impl Redlock {
     ///
     /// # Errors
     ///
-    /// [`NoQuorum`](InspectError::NoQuorum) unless a majority of the nodes can vote, replies within 2 s, and finishes its scan within 60 s. A
-    /// [node timeout](crate::RedlockBuilder::node_timeout) above 2 s extends both times in proportion.
+    /// [`NoQuorum`](InspectError::NoQuorum) unless a majority of the nodes can vote, replies within 5 s, and finishes its scan within 60 s. A
+    /// [node timeout](crate::RedlockBuilder::node_timeout) above 2 s extends the time for the scan in proportion.
     /// [`Settings`](InspectError::Settings) if `limit` is 0, or if both the namespace and `prefix` are empty.
     ///
     /// # Cancel safety
@@ -242,7 +242,9 @@ impl Redlock {
     }
 
     /// Shows the state of each node and how to fix problems. Tests whether each node accepts the commands of a lock now, for example whether it has enough
-    /// memory. Changes nothing, and takes at most the [node timeout](crate::RedlockBuilder::node_timeout). The output contains no password.
+    /// memory. Changes nothing. The output contains no password.
+    ///
+    /// Takes two round trips, each with the [timeout](crate::RedlockBuilder::node_timeout) of a reply. With Sentinel or a Redis Cluster, it may first wait for a reconnect.
     ///
     /// # Cancel safety
     ///
@@ -265,10 +267,21 @@ impl Redlock {
             let config = redlock.client.config();
             let question = Command::Inspect { key: Key::of_lock(&redlock.namespace, b"-") };
             let scripts = redlock.client.check_scripts(question.key(), config.quorum.nodes());
-            let answers = context.ask_all(config, &question);
             let unused = Key::of_lock(&redlock.namespace, format!("diagnose-{}", Uuid::new_v4()).as_bytes());
-            let facts = futures::future::join_all(context.nodes.iter().map(|node| node.facts(&unused)));
-            let (round, mut facts, scripts) = futures::future::join3(answers, facts, scripts).await;
+            let answers = async {
+                let round = context.ask_all(config, &question).await;
+                // The round has told slow nodes from silent ones.
+                let patience =
+                    |node| if round.is_late(node) { Duration::ZERO } else { config.quorum_timeout };
+                let facts = context
+                    .nodes
+                    .iter()
+                    .enumerate()
+                    .map(|(index, node)| node.facts(&unused, patience(index)));
+                let facts = futures::future::join_all(facts).await;
+                (round, facts)
+            };
+            let ((round, mut facts), scripts) = futures::future::join(answers, scripts).await;
             for (node, facts) in facts.iter_mut().enumerate() {
                 if let Some(Facts::Up { refusal: refusal @ None, .. }) = facts {
                     *refusal = scripts.refusal_of(node).cloned();

@@ -23,7 +23,7 @@ pub(crate) struct ScriptCheck {
 }
 
 impl ScriptCheck {
-    /// Calls each script on `key`, which any client may hold. Waits until `needed` nodes have run it, at most for the node timeout.
+    /// Calls each script on `key`, which any client may hold. Waits until `needed` nodes have run it, at most for one round.
     pub(crate) async fn run(context: &ClientContext, config: &LockConfig, key: &Key, needed: usize) -> Self {
         let probes = probes(key);
         let is_enough = |round: &Round| round.is_complete() || executions(round) >= needed;

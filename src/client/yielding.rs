@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// A nearby client that was notified usually acquires the lock within this time.
 pub(super) const SHORT_YIELD: Duration = Duration::from_millis(5);
 
-/// With the default `node_timeout`, a client with a longer round trip gets no votes anyway.
+/// Covers a waiter on another continent. A longer yield would cost too much if the waiter is paused.
 const LONG_YIELD: Duration = Duration::from_millis(200);
 
 const MAX_BUSY_TIME: Duration = Duration::from_secs(1);

@@ -30,10 +30,10 @@ pub(crate) trait Node: Send + Sync + 'static {
     /// Removes the watcher.
     fn unwatch(&self, _key: &Key, _watcher: &Weak<dyn Watcher>) {}
 
-    /// Returns the state of the node, for diagnostics. `None` for a node in memory. Completes within the node timeout.
+    /// Returns the state of the node, for diagnostics. `None` for a node in memory. Waits `patience` for its replies.
     ///
     /// `unused` is a lock key that no client uses. It shows whether the node accepts the commands of a lock.
-    fn facts(&self, _unused: &Key) -> FactsFuture {
+    fn facts(&self, _unused: &Key, _patience: Duration) -> FactsFuture {
         Box::pin(std::future::ready(None))
     }
 

@@ -1,6 +1,7 @@
 //! A node of a [read-only](crate::RedlockBuilder::read_only) client.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{ConnectedFuture, FactsFuture, Node, ReplySender, ScanFuture};
 use crate::protocol::wire::{Answer, Command, Key, Refusal, Unknown};
@@ -20,8 +21,8 @@ impl Node for ReadOnlyNode {
         }
     }
 
-    fn facts(&self, unused: &Key) -> FactsFuture {
-        self.0.facts(unused)
+    fn facts(&self, unused: &Key, patience: Duration) -> FactsFuture {
+        self.0.facts(unused, patience)
     }
 
     fn scan(&self, prefix: &Key, limit: usize) -> ScanFuture {

@@ -141,7 +141,7 @@ impl JobRun {
         }
     }
 
-    /// Returns whether the client can stop waiting for answers. Otherwise, it waits until the node timeout.
+    /// Returns whether the client can stop waiting for answers. Otherwise, it waits until the round ends.
     pub fn is_answered(&self, round: &Round) -> bool {
         match self.state {
             JobState::Reading { .. } if round.count_all(has_record) > 0 => true,

@@ -166,6 +166,17 @@ pub struct NodeReport {
     after: Option<Duration>,
     ready_in: Option<Duration>,
     waits_because: Option<Arc<str>>,
+    timing: Timing,
+}
+
+/// When a round has stopped waiting for a node. This decides the remedy for a timeout.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Timing {
+    /// The caller's own timeout came first.
+    BeforeDeadline,
+    AtDeadline,
+    /// The client itself has missed the deadline by this time. The reply may have been waiting for it.
+    Overdue(Duration),
 }
 
 impl NodeReport {
@@ -180,11 +191,23 @@ impl NodeReport {
             after: Some(after),
             ready_in,
             waits_because: None,
+            timing: Timing::AtDeadline,
         }
     }
 
+    pub(crate) fn with_timing(self, timing: Timing) -> Self {
+        NodeReport { timing, ..self }
+    }
+
     pub(crate) fn unheard(name: &Arc<str>, said: NodeReply) -> Self {
-        NodeReport { name: name.clone(), said, after: None, ready_in: None, waits_because: None }
+        NodeReport {
+            name: name.clone(),
+            said,
+            after: None,
+            ready_in: None,
+            waits_because: None,
+            timing: Timing::AtDeadline,
+        }
     }
 
     /// The address of the node, without a password.
@@ -246,6 +269,17 @@ impl NodeReport {
     /// Returns what to do if the node did not answer or has refused the command. `all` are the nodes of the client.
     fn remedy(&self, all: &[NodeReport]) -> Option<Cow<'static, str>> {
         let unknown = self.unknown()?;
+        match (unknown, self.timing) {
+            (Unknown::Timeout, Timing::BeforeDeadline) => {
+                return Some("the timeout of the call was over: raise it, or check the load of the server and the network".into());
+            }
+            (Unknown::Timeout, Timing::Overdue(stall)) => {
+                return Some(Cow::Owned(format!(
+                    "this process did not run for at least {stall:.1?}, or did not poll the call: move blocking work to run_blocking"
+                )));
+            }
+            _ => {}
+        }
         if !matches!(unknown, Unknown::Refused(Refusal::OtherRules(Some(_)))) {
             return Some(unknown.remedy().into());
         }
@@ -389,7 +423,7 @@ mod tests {
             report.to_string(),
             "\"redlock:Büro 7\" on 5 nodes: 3 not connected, 1 timed out, 1 no reply yet (majority 3); \
              a:1, b:1, c:1: Connection refused: check the server, its address and the login; \
-             d:1: no reply for 2.0ms: check the server and the network, or use a longer node_timeout"
+             d:1: no reply for 2.0ms: check the load of the server and the network, and raise node_timeout if you have set it"
         );
         assert!(
             format!("{report:#}").contains("\na:1  not connected: Connection refused: check"),

@@ -219,7 +219,7 @@ impl MemoryNodes {
 
     /// Delays all answers of a node. It still executes commands immediately.
     ///
-    /// If the delay is longer than the [node timeout](RedlockBuilder::node_timeout), clients do not wait for the answers.
+    /// Clients [wait](RedlockBuilder::node_timeout) up to 2.2 s for a quorum, and then 200 ms for the other nodes.
     #[track_caller]
     pub fn delay(&self, node: usize, delay: Duration) {
         self.node(node).delay(delay);

@@ -57,7 +57,7 @@ async fn concurrent_tries_share_one_result() {
     (0..3).for_each(|node| nodes.stall(node));
     let start = Instant::now();
     assert!(tries().await.iter().all(|tried| matches!(tried, Err(AcquireError::NoQuorum(_)))));
-    assert_eq!(start.elapsed(), ms(200), "one node timeout");
+    assert_eq!(start.elapsed(), ms(2_253), "one wait for a quorum");
 }
 
 #[tokio::test(start_paused = true)]

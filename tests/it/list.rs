@@ -221,7 +221,7 @@ async fn endless_scan_of_a_minority_is_not_awaited() {
 }
 
 #[tokio::test]
-async fn reconnect_between_two_pages_restarts_the_scan() {
+async fn reconnect_between_two_pages_fails_the_scan() {
     let server = Server::start().await;
     let broken = endless(&server).await;
     let redlock = over([broken.address()]).connect().await.expect("the node is reachable");
@@ -234,13 +234,10 @@ async fn reconnect_between_two_pages_restarts_the_scan() {
     redlock.mutex("a").inspect().await.expect("connected");
     server.type_in::<()>("CLIENT KILL USER default").await;
     until("a new connection", async || redlock.mutex("a").inspect().await.is_ok()).await;
-    // Only the first step of a new scan needs scripts. With the former cursor, the scan would never end.
-    server.type_in::<()>("ACL SETUSER default -eval -evalsha").await;
     let error = promptly(list).await.expect_err("the cursor is invalid").to_string();
-    assert!(error.contains("NOPERM"), "{error}");
+    assert!(error.contains("connection lost"), "{error}");
 }
 
-/// With the default `node_timeout`, the client closes a connection that is silent for so long.
 #[tokio::test]
 async fn stall_of_two_seconds_does_not_fail_the_list() {
     let mut server = Server::start().await;

@@ -60,6 +60,7 @@ mod semaphore;
 mod send;
 mod sentinel;
 mod settings;
+mod slow;
 mod states;
 mod step_down;
 mod surface;

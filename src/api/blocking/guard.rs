@@ -28,8 +28,8 @@ pub(crate) trait Runs: Sized {
     }
 }
 
-/// A held lock, released when it is dropped. The drop waits until a majority of the nodes has answered, at most for the
-/// [node timeout](crate::RedlockBuilder::node_timeout).
+/// A held lock, released when it is dropped. The drop waits until a majority of the nodes has answered, at most for
+/// [about 2 s](crate::RedlockBuilder::node_timeout).
 #[must_use = "a guard that is dropped immediately releases the lock"]
 pub struct Guard {
     /// `None` after the release.

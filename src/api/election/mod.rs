@@ -360,7 +360,7 @@ impl Election {
     }
 
     /// Asks the nodes who leads now. Once [`campaign`](Election::campaign) has returned, this names the new leader in each client that reaches the
-    /// quorum that elected it, unless these nodes failed to store its term within the node timeout.
+    /// quorum that elected it, unless these nodes failed to store its term [in time](crate::RedlockBuilder::node_timeout).
     ///
     /// # Errors
     ///

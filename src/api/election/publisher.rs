@@ -41,7 +41,7 @@ impl Publisher {
         }
     }
 
-    /// Waits until a quorum has stored the text, at most for the node timeout. Then each quorum of readers finds it.
+    /// Waits until a quorum has stored the text, at most for one round. Then each quorum of readers finds it.
     pub(super) async fn publish(&self, new: Option<String>) -> Round {
         let mut text = self.text.lock().await;
         if let Some(new) = new {

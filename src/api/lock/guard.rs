@@ -158,6 +158,8 @@ impl Guard {
 
     /// Checks that the lock is valid for at least this time. Use it before a call with a timeout of that length. Does not ask the nodes.
     ///
+    /// A lock is renewed when about two thirds of its ttl remain. So keep a step below 6 s with the default ttl, or this call fails at times.
+    ///
     /// # Errors
     ///
     /// If the lock expires sooner.
@@ -242,8 +244,8 @@ impl Guard {
         self.handle.last_report()
     }
 
-    /// Releases the lock and waits until a majority of the nodes confirmed it, at most for the
-    /// [node timeout](crate::RedlockBuilder::node_timeout).
+    /// Releases the lock and waits until a majority of the nodes confirmed it, at most for
+    /// [about 2 s](crate::RedlockBuilder::node_timeout).
     ///
     /// Most programs drop the guard instead. Use `release` if you want to know whether the lock was valid until the end.
     ///

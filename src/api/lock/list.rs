@@ -2,8 +2,6 @@
 //!
 //! `SCAN` returns each key that exists from its first page to its last. So if a majority of the nodes has finished, one of them has
 //! shown each lock that stayed on a majority. A node that cannot vote does not count, because it may have lost that key.
-//!
-//! A cursor is only valid on its connection, which also ends if the server stalls. So the search starts again after a lost connection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,15 +16,11 @@ use crate::clock::sleep_until;
 use crate::error::{InspectError, SettingsError};
 use crate::protocol::round::Round;
 use crate::protocol::settings::{LockConfig, check_namespace, check_resource};
-use crate::protocol::wire::{Answer, Command, Key, KeyState, NodeIndex, Refusal, SILENT_CONNECTION, Unknown};
+use crate::protocol::wire::{Answer, Command, Key, KeyState, NodeIndex, Refusal, Unknown};
 
 /// The default `node_timeout` is too short for an overloaded machine, which is when operators need the list.
 const MIN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// For how long the search starts again after its first lost connection.
-const RETRY_FOR: Duration = Duration::from_secs(5);
-
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const MIN_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The scans end after this many timeouts, because a broken server may never finish.
 const TIMEOUTS_PER_SCAN: u32 = 30;
@@ -94,41 +88,19 @@ pub(crate) async fn list(
 ) -> Result<LockList, InspectError> {
     check(namespace, prefix, limit)?;
     let node_timeout = client.config().node_timeout.max(MIN_TIMEOUT);
-    let config = LockConfig { node_timeout, ..LockConfig::clone(client.config()) };
+    let quorum_timeout = node_timeout.max(MIN_QUORUM_TIMEOUT);
+    let config = LockConfig { node_timeout, quorum_timeout, ..LockConfig::clone(client.config()) };
     let search = Search { context: &client.context, config, namespace };
-    let (clock, mut retry_until) = (&*client.context.clock, None);
-    loop {
-        match search.run(prefix, limit).await {
-            Ok(list) => return Ok(list),
-            Err(Failure { is_interrupted: true, .. })
-                if clock.now() < *retry_until.get_or_insert(clock.now() + RETRY_FOR) =>
-            {
-                sleep_until(clock, clock.now() + RETRY_PAUSE).await;
-            }
-            Err(Failure { error, .. }) => return Err(error),
+    let (names, scanned) = search.scan(prefix, limit).await?;
+    let is_complete = names.len() <= limit;
+    let names: Vec<_> = names.into_iter().take(limit).collect();
+    let mut locks = Vec::new();
+    for batch in names.chunks(BATCH) {
+        for lock in join_all(batch.iter().map(|name| search.inspect(name, &scanned))).await {
+            locks.extend(lock?);
         }
     }
-}
-
-/// Why one search has failed.
-struct Failure {
-    error: InspectError,
-    /// A connection has ended, or was silent. Its server may be back in a moment.
-    is_interrupted: bool,
-}
-
-impl Failure {
-    fn new(error: InspectError, round: &Round) -> Self {
-        let is_interrupted = |answer: &Answer| match answer {
-            Answer::Unknown(Unknown::NotConnected(Some(cause))) => **cause == *SILENT_CONNECTION,
-            other => *other == Answer::Unknown(Unknown::ConnectionLost),
-        };
-        Failure { error, is_interrupted: round.count_all(is_interrupted) > 0 }
-    }
-
-    fn no_quorum(round: &Round, config: &LockConfig) -> Self {
-        Failure::new(InspectError::NoQuorum(Box::new(round.report(config))), round)
-    }
+    Ok(LockList { locks, is_complete })
 }
 
 fn check(namespace: &str, prefix: &[u8], limit: usize) -> Result<(), SettingsError> {
@@ -154,31 +126,18 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    async fn run(&self, prefix: &[u8], limit: usize) -> Result<LockList, Failure> {
-        let (names, scanned) = self.scan(prefix, limit).await?;
-        let is_complete = names.len() <= limit;
-        let names: Vec<_> = names.into_iter().take(limit).collect();
-        let mut locks = Vec::new();
-        for batch in names.chunks(BATCH) {
-            for lock in join_all(batch.iter().map(|name| self.inspect(name, &scanned))).await {
-                locks.extend(lock?);
-            }
-        }
-        Ok(LockList { locks, is_complete })
-    }
-
     /// Returns the names, and the nodes that have finished their scan. These nodes are a majority.
     async fn scan(
         &self,
         prefix: &[u8],
         limit: usize,
-    ) -> Result<(BTreeSet<Vec<u8>>, Vec<NodeIndex>), Failure> {
+    ) -> Result<(BTreeSet<Vec<u8>>, Vec<NodeIndex>), InspectError> {
         let Search { context, config, namespace } = self;
         // Shows which nodes can vote. An ACL that allows the prefix also allows this key.
         let probe = Command::Inspect { key: Key::of_lock(namespace, &[prefix, b"\0"].concat()) };
         let mut round = context.ask_all(config, &probe).await;
         if round.count_votes() < config.quorum.majority() {
-            return Err(Failure::no_quorum(&round, config));
+            return Err(InspectError::NoQuorum(Box::new(round.report(config))));
         }
         let (start, mut scans) = (Key::of_lock(namespace, prefix), FuturesUnordered::new());
         for (index, node) in context.nodes.iter().enumerate() {
@@ -209,8 +168,9 @@ impl Search<'_> {
             }
         }
         if scanned.len() < config.quorum.majority() {
+            round.set_deadline(deadline);
             round.time_out(context.clock.now());
-            return Err(Failure::no_quorum(&round, config));
+            return Err(InspectError::NoQuorum(Box::new(round.report(config))));
         }
         // The key that is only the namespace is no lock.
         names.remove(&b""[..]);
@@ -218,7 +178,7 @@ impl Search<'_> {
     }
 
     /// Returns `None` if the lock is free by now. Waits only for the `scanned` nodes: a silent one would delay each batch.
-    async fn inspect(&self, name: &[u8], scanned: &[NodeIndex]) -> Result<Option<ListedLock>, Failure> {
+    async fn inspect(&self, name: &[u8], scanned: &[NodeIndex]) -> Result<Option<ListedLock>, InspectError> {
         let Search { context, config, namespace } = self;
         let key = Key::of_lock(namespace, name);
         let has_quorum = |round: &Round| round.count_votes() >= config.quorum.majority();
@@ -232,7 +192,7 @@ impl Search<'_> {
         if round.count_all(|answer| *answer == wrong_type) > config.quorum.tolerated_failures() {
             return Ok(None);
         }
-        let inspection = Inspection::of(&key, &round, config).map_err(|error| Failure::new(error, &round))?;
+        let inspection = Inspection::of(&key, &round, config)?;
         let keys: Vec<&KeyState> = round
             .answers()
             .flatten()
@@ -279,7 +239,7 @@ mod tests {
         let config = LockConfig { node_timeout: MIN_TIMEOUT, ..LockConfig::clone(client.config()) };
         let search = Search { context: &context, config, namespace: "redlock" };
         let scan = tokio::time::timeout(Duration::from_secs(61), search.scan(b"", 1));
-        let error = scan.await.expect("it ends").expect_err("no node has finished").error.to_string();
-        assert!(error.contains("no reply for 60.0s"), "{error}");
+        let error = scan.await.expect("it ends").expect_err("no node has finished").to_string();
+        assert!(error.contains("no reply for 60.0s: check the load"), "{error}");
     }
 }

@@ -107,12 +107,18 @@ impl Kind for Semaphore {
     async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
         let all = self.check()?;
         let tried = async {
-            match self.try_permits(&all, AcquireDeadline::Once).await {
-                Err(None | Some(AcquireError::Held(_))) => {
-                    Err(self.why_none_is_free(&all, Instant::NEVER).await)
+            loop {
+                let has_tried = match self.try_permits(&all, AcquireDeadline::Once).await {
+                    Err(None) => false,
+                    Err(Some(AcquireError::Held(_))) => true,
+                    Err(Some(error)) => return Err(error),
+                    Ok(hold) => return Ok(hold),
+                };
+                let causes = self.local_causes(&all, Instant::NEVER).await;
+                // Callers that give up before a slow quorum answers have shown nothing about their permits.
+                if has_tried || causes.len() == self.permits {
+                    return Err(self.why_none_is_free(&all, causes));
                 }
-                Err(Some(error)) => Err(error),
-                Ok(hold) => Ok(hold),
             }
         };
         Ok(unless_held(self.request.call(&all.key, tried).await)?.map(Guard::new))
@@ -169,7 +175,9 @@ impl Semaphore {
         }
         if max_waiters == 0 {
             let error = match waiter.failure {
-                None | Some(AcquireError::Held(_)) => self.why_none_is_free(all, deadline.ends_at()).await,
+                None | Some(AcquireError::Held(_)) => {
+                    self.why_none_is_free(all, self.local_causes(all, deadline.ends_at()).await)
+                }
                 Some(error) => error,
             };
             return Err(if is_held(&error) { AcquireError::Full { max_waiters } } else { error });
@@ -226,13 +234,17 @@ impl Semaphore {
         Err(failure)
     }
 
+    /// Returns what the local callers see, for each permit that has one.
+    async fn local_causes(&self, all: &CheckedLock, deadline: Instant) -> Vec<Cause> {
+        let permits = self.permits(all);
+        let causes = permits.iter().map(|permit| self.request.wait_for_cause(permit, deadline));
+        join_all(causes).await.into_iter().flatten().collect()
+    }
+
     /// Other local callers hold the permits that a try has skipped, or ask for them. "All permits are held" is only true if none of
     /// these callers sees another problem.
-    async fn why_none_is_free(&self, all: &CheckedLock, deadline: Instant) -> AcquireError {
-        let permits = self.permits(all);
-        let causes =
-            join_all(permits.iter().map(|permit| self.request.wait_for_cause(permit, deadline))).await;
-        let errors = causes.into_iter().flatten().map(|cause| cause.into_error(&all.key, self.request.now()));
+    fn why_none_is_free(&self, all: &CheckedLock, causes: Vec<Cause>) -> AcquireError {
+        let errors = causes.into_iter().map(|cause| cause.into_error(&all.key, self.request.now()));
         most_telling(errors).unwrap_or_else(|| AcquireError::Held(Box::new(Held::locally(&all.key))))
     }
 

@@ -13,7 +13,7 @@ pub enum Unknown {
     NotConnected(Cause),
     /// The connection was lost before the reply arrived.
     ConnectionLost,
-    /// No reply arrived within the node timeout.
+    /// No reply arrived before the deadline of the round.
     Timeout,
     /// The server refused the command with an error, and did not execute it.
     Refused(Refusal),
@@ -22,9 +22,6 @@ pub enum Unknown {
     /// The node may have executed the command, but another vote of the Redis Cluster counts for its master. Contains the cause in words.
     SharedMaster(Arc<str>),
 }
-
-/// The cause of [`Unknown::NotConnected`] after the client has closed a silent connection.
-pub const SILENT_CONNECTION: &str = "no answer for three node timeouts";
 
 pub const SHARED_MASTER_REMEDY: &str = "move one of these hash slots to a master without a vote";
 
@@ -57,7 +54,9 @@ impl Unknown {
         match self {
             Unknown::NotConnected(_) => "check the server, its address and the login",
             Unknown::ConnectionLost => "check the server and the network",
-            Unknown::Timeout => "check the server and the network, or use a longer node_timeout",
+            Unknown::Timeout => {
+                "check the load of the server and the network, and raise node_timeout if you have set it"
+            }
             Unknown::Refused(refusal) => refusal.remedy(),
             Unknown::UnexpectedReply => "check that this is a Redis or Valkey server",
             Unknown::SharedMaster(_) => SHARED_MASTER_REMEDY,

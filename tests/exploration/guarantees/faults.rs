@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::kinds::{Call, KINDS, Kind, Lock, is_closed};
 use super::ledger::{Hold, Ledger};
+use super::slow::SLOWNESS;
 use super::{NODES, seeds};
 use crate::{ms, secs};
 
@@ -82,6 +83,25 @@ fn restart_of_the_only_node_leaves_time_to_stop() {
     });
 }
 
+/// Guarantee: Slow quorum
+#[test]
+fn slow_quorum_breaks_no_guarantee() {
+    for nodes in [1, 3] {
+        // The same seeds would give each slowness the same kinds and faults.
+        for (slowness, offset) in
+            SLOWNESS.into_iter().zip((1..).map(|number| number * 1_000_000 + nodes as u64 * 1_000))
+        {
+            let seeds = seeds(2);
+            Exploration::new(nodes).max_faulty_nodes(0).seeds(seeds.start + offset..seeds.end + offset).run(
+                |simulation| {
+                    let run = |simulation: &mut Simulation| slowness.run_for(simulation, nodes, FAULTS_END);
+                    scenario(simulation, nodes, RestartProtection::Standard, OnceCell::new(), run);
+                },
+            );
+        }
+    }
+}
+
 #[test]
 fn same_seed_repeats_the_history() {
     // These kinds consist of the others, and have the most tasks and locks.
@@ -148,7 +168,7 @@ fn scenario(
     nodes: usize,
     protection: RestartProtection,
     kind: OnceCell<Kind>,
-    run: fn(&mut Simulation),
+    run: impl FnOnce(&mut Simulation),
 ) {
     let ledger = Ledger::new(simulation.nodes().clone(), nodes, protection == RestartProtection::Strict);
     simulation.start(PROCESSES, async move |process| {

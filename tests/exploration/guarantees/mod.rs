@@ -11,6 +11,7 @@ mod faults;
 mod kinds;
 mod ledger;
 mod rwlock;
+mod slow;
 mod waiting;
 
 const NODES: [usize; 4] = [1, 2, 3, 5];

@@ -330,7 +330,11 @@ impl Mutant {
             Mutant::SeededBeforeTheWait => {
                 for wish in &mut scope.options {
                     let node_timeout = wish.config.ttl.as_duration();
-                    wish.config = Arc::new(LockConfig { node_timeout, ..(*wish.config).clone() });
+                    wish.config = Arc::new(LockConfig {
+                        node_timeout,
+                        quorum_timeout: node_timeout,
+                        ..(*wish.config).clone()
+                    });
                     // No client waits, because a waiter would learn the current fencing tokens.
                     wish.wait = None;
                 }

@@ -258,6 +258,34 @@ impl Scope {
         weather.faults = vec![(FaultClass::Amnesia, 10), (FaultClass::Cuts, 2), (FaultClass::Pauses, 2)];
     }
 
+    /// Draws a scope in which most replies take longer than the node timeout. Nodes also stall, together or in turn, and connections
+    /// break. Some seeds have fenced locks, jobs or readers.
+    pub fn drawn_with_slow_quorum(seed: u64) -> Scope {
+        let mut scope = match seed % 4 {
+            0 => Scope::drawn_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS),
+            1 => Scope::drawn_with_jobs(seed),
+            _ => Scope::drawn(seed, &FaultClass::HARMLESS, None),
+        };
+        if seed % 4 == 2 {
+            scope.draw_readers(seed);
+        }
+        for wish in &mut scope.options {
+            // The node timeout stays, and the wait for a quorum grows with the ttl, as with the default settings.
+            let long = |ttl: Ttl| Ttl::from_millis(ttl.as_millis() * 5);
+            let config = (*wish.config).clone();
+            let (ttl, max_ttl) = (long(config.ttl), long(config.max_ttl));
+            wish.config =
+                Arc::new(LockConfig { ttl, max_ttl, quorum_timeout: ttl.as_duration() / 4, ..config });
+        }
+        scope.most_faults = 30;
+        let weather = &mut scope.weather;
+        weather.spans = vec![(Span::Micros(250_000), 100), (Span::UntilDue, 3)];
+        (weather.arrive, weather.hear, weather.wake, weather.release) = (100, 100, 1_000, 2);
+        weather.mending = 30;
+        weather.faults.push((FaultClass::Stalls, 5));
+        scope
+    }
+
     /// Draws a scope in which Sentinels replace masters. Every second seed has fenced locks.
     pub fn drawn_with_failovers(seed: u64) -> Scope {
         let mut scope = match seed % 2 {

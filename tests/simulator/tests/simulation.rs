@@ -17,7 +17,7 @@ use simulator::history::{
 };
 use simulator::mutant::Mutant;
 use simulator::protocol::restart_check::RestartProtection;
-use simulator::protocol::settings::{LockOptions, Renewal};
+use simulator::protocol::settings::{LockConfig, LockOptions, Renewal};
 use simulator::scope::{AcquireCall, Scope, Small, StepWeights};
 use simulator::world::{Span, Step, WireId};
 use size::sized;
@@ -61,6 +61,28 @@ fn random_histories_have_no_violations() {
         assert!(count > histories() * floor / 2, "only {count} locks {what}");
     }
     assert!(reached.extended > histories() / 10, "only {} extensions by hand", reached.extended);
+}
+
+/// With the node timeout as a hard limit, the same seeds must win far fewer locks. Otherwise, the quorum was not slow.
+/// Guarantee: Slow quorum
+#[test]
+fn histories_of_slow_quorums_have_no_violations() {
+    let [by_default, with_hard_limit] = [false, true].map(|has_hard_limit| {
+        let mut reached = Reached::default();
+        for seed in 0..histories() {
+            let mut scope = Scope::drawn_with_slow_quorum(seed);
+            for wish in scope.options.iter_mut().filter(|_| has_hard_limit) {
+                let quorum_timeout = wish.config.node_timeout;
+                wish.config = Arc::new(LockConfig { quorum_timeout, ..(*wish.config).clone() });
+            }
+            let history = live(&Arc::new(scope), &mut Seeded::new(seed), STEPS);
+            assert!(history.violation.is_none(), "seed {seed}: {}", history.shrunk());
+            reached.add(history.reached);
+        }
+        println!("{} histories with slow quorums, hard limit: {has_hard_limit}: {reached:?}", histories());
+        reached
+    });
+    assert!(by_default.won > with_hard_limit.won + histories() / 2, "{by_default:?} {with_hard_limit:?}");
 }
 
 /// Clients run the same job. After its success, they skip it.
@@ -278,11 +300,11 @@ fn two_holders_never_have_the_same_fencing_token() {
 
 /// Each planted mistake with a seed that finds it. `cargo run -p simulator -- --mutant all` finds new seeds.
 const SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::ReusedLeaseId, 1_348),
+    (Mutant::ReusedLeaseId, 4_458),
     (Mutant::ValidFromTheReply, 11),
-    (Mutant::StartMovedInTheOrderedRetry, 1_632),
+    (Mutant::StartMovedInTheOrderedRetry, 918),
     (Mutant::DriftIgnored, 44),
-    (Mutant::TooLateUnnoticed, 91),
+    (Mutant::TooLateUnnoticed, 15),
     (Mutant::LateExtensionCounts, 20),
     (Mutant::HealedCountsAtOnce, 5_898),
     (Mutant::OneDenialIsALoss, 4),
@@ -292,14 +314,14 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::HealAfterTheEnd, 1),
     (Mutant::ExtensionAfterTheRelease, 0),
     (Mutant::HalfIsAMajority, 14),
-    (Mutant::ReachableNodesCount, 1_067),
+    (Mutant::ReachableNodesCount, 277),
     (Mutant::AllMustAnswer, 6),
     (Mutant::NoRollback, 11),
     (Mutant::RollbackSkipsSilentNodes, 5),
     (Mutant::DroppedWithoutRollback, 11),
     (Mutant::ReleaseWithoutComparison, 4),
     (Mutant::SetWithoutNx, 0),
-    (Mutant::TransportResends, 7),
+    (Mutant::TransportResends, 30),
     (Mutant::ClockStopsInAPause, 36),
     (Mutant::SameServerTwice, 1),
     (Mutant::RestartedNodeVotes, 290),
@@ -324,18 +346,18 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::ForgottenNonceComesBack, 18_288),
     (Mutant::NewNamespaceAskedOnce, 6_818),
     (Mutant::TokenAboveTheLargest, 0),
-    (Mutant::FormerMasterVotes, 1_735),
+    (Mutant::FormerMasterVotes, 4_543),
     (Mutant::FormerRecordCounts, 17_854),
-    (Mutant::RestoredCounterWins, 379),
+    (Mutant::RestoredCounterWins, 158),
     (Mutant::JobStartsAtTheFirstMajority, 420),
-    (Mutant::JobStartsWithOneAnswer, 4_116),
+    (Mutant::JobStartsWithOneAnswer, 228),
     (Mutant::OneRecordIsEnough, 1_016),
-    (Mutant::StoppedJobIsRecorded, 11),
+    (Mutant::StoppedJobIsRecorded, 49),
     (Mutant::LastReaderDecides, 68),
     (Mutant::FirstReleaseFreesAll, 0),
     (Mutant::CheckShortensReader, 42),
     (Mutant::RestoredReaderReplacesWriter, 4),
-    (Mutant::FormerReadersReturn, 15),
+    (Mutant::FormerReadersReturn, 382),
     (Mutant::ReaderIgnoresRestartWait, 290),
 ];
 
