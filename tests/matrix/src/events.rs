@@ -12,6 +12,7 @@ use crate::cells::{Cell, Deployment, Event};
 use crate::clients::{Clients, wait_for};
 use crate::harness::Server;
 use crate::harness::cluster::RedisCluster;
+use crate::harness::proxy::Direction;
 use crate::servers::{Servers, info};
 use crate::slots;
 
@@ -40,6 +41,30 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             servers.iter_mut().for_each(Server::kill);
             stay_down(cell, clients).await;
             join_all(servers.iter_mut().map(Server::restart_empty)).await;
+        }
+
+        // Each server stalls for 1.2 s at a time, out of phase with the others.
+        (Event::Stalls, Servers::Independent { servers, .. }) => {
+            let stalls = servers.iter_mut().zip(0..).map(async |(server, number)| {
+                sleep(Duration::from_millis(500) * number).await;
+                loop {
+                    server.stop();
+                    sleep(Duration::from_millis(1_200)).await;
+                    server.cont();
+                    sleep(Duration::from_millis(250)).await;
+                }
+            });
+            tokio::select! {
+                _ = join_all(stalls) => unreachable!("the stalls do not end"),
+                () = clients.recovery("during the stalls") => {}
+            }
+            servers.iter_mut().for_each(Server::cont);
+        }
+        // A round trip of 250 ms to each server.
+        (Event::Distance, Servers::Independent { proxies, .. }) => {
+            proxies.iter().for_each(|proxy| proxy.delay(Direction::BOTH, Duration::from_millis(125)));
+            clients.recovery("at a distance").await;
+            proxies.iter().for_each(|proxy| proxy.heal());
         }
 
         (Event::PlannedFailover, Servers::MovingAddress { master, replica, address }) => {

@@ -79,6 +79,8 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
         gap: Duration::from_millis(next()),
         gap_of_new_clients: Duration::from_millis(next()),
     });
+    let is_only_slow = matches!(cell.1, Event::Stalls | Event::Distance);
+    assert!(!is_only_slow || plain.lost + fenced.lost == 0, "slow servers have ended a lock");
     let during = bounded(cell, recovered.since(&before), MAX_DURING, "during the event");
     let afterwards = bounded(cell, at_the_end.since(&recovered), MAX_AFTERWARDS, "afterwards");
     Some(Outcome { excused, plain, fenced, during, afterwards, rwlock_holds })

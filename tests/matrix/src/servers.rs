@@ -13,7 +13,7 @@ use crate::harness::sentinels::Watched;
 use crate::harness::{Cluster, Server};
 
 pub(crate) enum Servers {
-    /// The clients begin with the first `listed` servers. Only a power failure needs proxies.
+    /// The clients begin with the first `listed` servers. Only some events need proxies.
     Independent {
         servers: Vec<Server>,
         listed: usize,
@@ -36,7 +36,7 @@ impl Servers {
                 let spare = if matches!(event, Event::ReplaceServer | Event::AddServers) { 2 } else { 0 };
                 let servers = Cluster::start(listed + spare).await.servers;
                 let proxies = match event {
-                    Event::PowerFailure | Event::PowerFailureStrict => {
+                    Event::PowerFailure | Event::PowerFailureStrict | Event::Distance => {
                         join_all(servers.iter().map(|server| Proxy::before(server.port()))).await
                     }
                     _ => Vec::new(),
