@@ -75,13 +75,19 @@ async fn lock_that_nodes_in_memory_have_lost_has_one_holder() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_nodes_in_memory_restarted_empty_vote_after_two_seconds() {
-    for (protection, earliest, latest) in
-        [(RestartProtection::Standard, secs(2), secs(4)), (RestartProtection::Strict, secs(10), EXCLUDED * 2)]
-    {
+async fn nodes_restarted_empty_vote_early_only_for_a_new_client() {
+    for (protection, is_new, earliest, latest) in [
+        (RestartProtection::Standard, true, secs(2), secs(4)),
+        (RestartProtection::Standard, false, secs(10), EXCLUDED * 2),
+        (RestartProtection::Strict, true, secs(10), EXCLUDED * 2),
+        (RestartProtection::Strict, false, secs(10), EXCLUDED * 2),
+    ] {
         let nodes = MemoryNodes::like_production(3, 1);
-        let redlock = nodes.builder().restart_protection(protection).connect_lazy().expect("valid settings");
+        let connect =
+            || nodes.builder().restart_protection(protection).connect_lazy().expect("valid settings");
+        let running = connect();
         (0..3).for_each(|node| nodes.restart_empty(node));
+        let redlock = if is_new { connect() } else { running };
         let start = Instant::now();
         drop(redlock.mutex("a").acquire().await.expect("free"));
         let waited = start.elapsed();

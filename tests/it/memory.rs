@@ -88,7 +88,7 @@ async fn attempt_on_a_stalled_majority_is_rolled_back_later() {
     let start = Instant::now();
     let error = nodes.redlock().mutex("a").try_acquire().await.expect_err("only one of three nodes answers");
     assert!(matches!(error, AcquireError::NoQuorum(_)), "{error}");
-    assert_eq!(start.elapsed(), ms(200), "the node timeout");
+    assert_eq!(start.elapsed(), ms(2_253), "the wait for a quorum");
     assert_eq!(keys(&nodes), 0, "stalled nodes have no key, and the third one was rolled back");
     nodes.start(0);
     nodes.start(1);
@@ -232,7 +232,7 @@ async fn commands_in_a_one_way_partition_are_executed() {
     nodes.stop(0);
     let start = Instant::now();
     assert!(ours.mutex("a").try_acquire().await.is_err());
-    assert_eq!(start.elapsed(), ms(200), "the call waits for the node timeout");
+    assert_eq!(start.elapsed(), ms(2_253), "the call waits for a quorum");
 }
 
 #[tokio::test(start_paused = true)]
@@ -386,6 +386,8 @@ async fn eviction_on_one_node_is_repaired_and_on_two_is_a_loss() {
     nodes.evict(1, "a");
     timeout(ms(700), guard.lost()).await.expect("the loss is reported at the next renewal");
     assert!(!guard.is_valid());
+    assert_eq!(keys(&nodes), 1, "the holder may still be stopping");
+    sleep(ms(700)).await;
     nodes.assert_nothing_left();
 }
 
