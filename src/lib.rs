@@ -67,6 +67,7 @@ mod protocol;
 mod sync;
 mod system;
 pub mod testing;
+mod thread;
 
 #[cfg(test)]
 extern crate self as redlock_quorum;

@@ -14,7 +14,7 @@
 //! | `renewals.rs` | one task that wakes all held locks when they are due |
 //! | `recovery.rs` | lets nodes vote for fenced locks and elections |
 //! | `registry.rs` | the claims that wait or hold: passes the events of the nodes to them |
-//! | `active_claim/` | a lock that is requested or held: connects a claim with the nodes, the timers and its caller |
+//! | `claim/` | a lock that is requested or held: connects a claim with the nodes, the timers and its caller |
 //! | `mod.rs` | the client, and its shutdown |
 //! | `request.rs` | which lock a caller wants, and its settings |
 //! | `acquire.rs` | acquires one lock. All kinds of locks, jobs and elections use it |
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use self::active_claim::{ActiveClaim, ActiveClaims};
+use self::claim::{ActiveClaim, ActiveClaims};
 use self::context::ClientContext;
 use self::queue::LocalQueue;
 use self::recovery::NodeRecovery;
@@ -38,21 +38,18 @@ use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::settings::{LockConfig, LockOptions};
 use crate::protocol::wire::{Command, Key, Signature};
 
-pub(crate) mod acquire;
-pub(crate) mod active_claim;
 pub(crate) mod cause;
+pub(crate) mod claim;
 pub(crate) mod context;
-pub(crate) mod first_connections;
+pub(crate) mod kinds;
 pub(crate) mod observers;
 pub(crate) mod queue;
 pub(crate) mod recovery;
 pub(crate) mod registry;
 pub(crate) mod renewals;
 pub(crate) mod request;
-pub(crate) mod rwlock;
 pub(crate) mod script_check;
 pub(crate) mod shutdown;
-pub(crate) mod thread;
 mod yielding;
 
 /// What all locks of one client share.

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::client::Client;
-use crate::client::active_claim::{CheckedLock, Purpose};
+use crate::client::claim::{CheckedLock, Purpose};
 use crate::error::SettingsError;
 use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::settings::{

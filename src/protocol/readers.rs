@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `NAMESPACE:NAME` | the value of the writer, or [`READERS`], which lives until the latest end of a reader |
 //! | `NAMESPACE#readers:NAME` | the value of each reader, and its end on the node's clock |
-//! | `NAMESPACE:rwlock:NAME` | the *gate*: an ordinary lock that only decides the order. See `client/rwlock.rs` |
+//! | `NAMESPACE:rwlock:NAME` | the *gate*: an ordinary lock that only decides the order. See `client/kinds/rwlock.rs` |
 //!
 //! A reader is an ordinary claim with a [shared key](super::wire::Usage::Shared). Only the nodes treat it differently:
 //!

@@ -9,12 +9,27 @@ const LAYERS: [(&str, &[&str], &[&str]); 6] = [
     ("protocol", &["protocol"], &["protocol"]),
     ("system calls", &["system.rs"], &[]),
     ("configuration", &["config"], &["config", "protocol", "system"]),
-    ("node", &["node"], &["node", "config", "protocol", "clock", "entropy", "monitoring", "sync", "system"]),
+    (
+        "node",
+        &["node"],
+        &[
+            "node",
+            "config",
+            "error",
+            "protocol",
+            "clock",
+            "entropy",
+            "monitoring",
+            "sync",
+            "system",
+            "thread",
+        ],
+    ),
     ("errors", &["error.rs"], &["protocol"]),
     (
         "client",
         &["client"],
-        &["client", "error", "node", "protocol", "clock", "entropy", "monitoring", "sync"],
+        &["client", "error", "node", "protocol", "clock", "entropy", "monitoring", "sync", "thread"],
     ),
 ];
 
@@ -90,7 +105,7 @@ fn no_files_import_each_other() {
         });
         left.insert(module, imported.collect());
     }
-    assert!(left["client::active_claim"].contains(&"client::context"), "imports are not found: {left:?}");
+    assert!(left["client::claim"].contains(&"client::context"), "imports are not found: {left:?}");
     while let Some(done) =
         left.iter().find(|(_, imported)| imported.iter().all(|file| !left.contains_key(file)))
     {

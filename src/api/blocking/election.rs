@@ -10,9 +10,9 @@ use crate::api::election::{self, ElectionStatus, Leader, LeaderChange, LeaderHan
 use crate::api::lock::guard::Owner;
 use crate::api::lock::inspect::Inspection;
 use crate::api::lock::run::{Finished, HoldEnd};
-use crate::client::thread::BackgroundThread;
 use crate::error::{AcquireError, InspectError, ProclaimError, ReleaseError, RunError, SettingsError};
 use crate::protocol::fencing::token::FencingToken;
+use crate::thread::BackgroundThread;
 
 /// An election with at most one leader at a time. See [`Election`](crate::Election).
 ///

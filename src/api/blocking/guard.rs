@@ -10,10 +10,10 @@ use crate::api::lock::fenced;
 use crate::api::lock::guard::{self, Owner};
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::run::HoldEnd;
-use crate::client::thread::BackgroundThread;
 use crate::error::{ExtendError, ReleaseError, ValidityError};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
+use crate::thread::BackgroundThread;
 
 /// A value that owns a guard, and is lent to the work of `run`.
 pub(crate) trait Runs: Sized {

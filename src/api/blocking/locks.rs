@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::api::lock::kind::Kind;
 use crate::client::request::LockRequest;
-use crate::client::thread::BackgroundThread;
+use crate::thread::BackgroundThread;
 
 /// Wraps the async kinds of the same names.
 macro_rules! locks {

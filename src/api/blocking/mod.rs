@@ -48,10 +48,10 @@ use crate::api::builder::RedlockBuilder;
 use crate::api::diagnose::Diagnosis;
 use crate::api::lock::list::LockList;
 use crate::api::redlock;
-use crate::client::thread::BackgroundThread;
 use crate::config::node::Nodes;
 use crate::error::{BootstrapError, ConnectError, InspectError};
 use crate::protocol::report::Report;
+use crate::thread::BackgroundThread;
 
 /// A client for synchronous code: see the [module](self). Cheap to clone; all clones share their connections.
 #[derive(Clone)]

@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::inspect::Inspection;
 use crate::api::once::{self, JobResult, JobStatus, Once};
-use crate::client::thread::BackgroundThread;
 use crate::error::{InspectError, RunError};
+use crate::thread::BackgroundThread;
 
 /// A job that runs once for each slot. See [`OnceJob`](crate::OnceJob).
 #[derive(Clone)]

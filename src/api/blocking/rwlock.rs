@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::api::blocking::guard::{FencedGuard, Guard};
 use crate::api::blocking::locks::{FencedMutex, Mutex};
-use crate::client::thread::BackgroundThread;
 use crate::error::AcquireError;
+use crate::thread::BackgroundThread;
 
 /// Any number of readers, or one writer. See [`RwLock`](crate::RwLock).
 ///

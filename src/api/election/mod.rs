@@ -22,8 +22,8 @@ use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::run::Finished;
 use crate::api::work::{FutureOf, Returns};
 use crate::client::Client;
-use crate::client::acquire::Hold;
-use crate::client::active_claim::{CheckedLock, Purpose};
+use crate::client::claim::{CheckedLock, Purpose};
+use crate::client::kinds::mutex::WonLock;
 use crate::client::request::LockRequest;
 use crate::error::{AcquireError, InspectError, RunError, SettingsError};
 use crate::protocol::text::printable;
@@ -418,7 +418,7 @@ impl Election {
         Ok((self.request.clone().with(|request| *request.options_mut() = options), poll_interval))
     }
 
-    async fn elected(&self, hold: Hold) -> Result<Leadership, AcquireError> {
+    async fn elected(&self, hold: WonLock) -> Result<Leadership, AcquireError> {
         let leadership = Leadership::begin(&self.state, Guard::new(hold)).await?;
         debug!(election = %printable(&self.name()), term = %leadership.term(), "elected");
         Ok(leadership)

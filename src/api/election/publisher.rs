@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex as AsyncMutex;
 
 use crate::api::lock::handle::LockHandle;
-use crate::client::active_claim::ActiveClaim;
+use crate::client::claim::ActiveClaim;
 use crate::clock::sleep_until;
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::round::Round;

@@ -8,7 +8,7 @@ use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
 use crate::api::lock::mutex::Mutex;
-use crate::client::active_claim::Purpose;
+use crate::client::claim::Purpose;
 use crate::client::request::LockRequest;
 use crate::error::{AcquireError, InspectError, ReleaseError};
 use crate::protocol::fencing::token::FencingToken;

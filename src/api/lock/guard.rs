@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::api::lock::handle::LockHandle;
-use crate::client::acquire::Hold;
+use crate::client::kinds::mutex::WonLock;
 use crate::error::{ExtendError, LostError, ReleaseError, ValidityError};
 use crate::protocol::report::Report;
 use crate::protocol::wire::Value;
@@ -57,13 +57,13 @@ pub(crate) enum Owner {
 }
 
 impl Guard {
-    pub(crate) fn new(hold: Hold) -> Self {
+    pub(crate) fn new(hold: WonLock) -> Self {
         Guard { handle: LockHandle::new(hold.into_claim()), owner: Owner::User }
     }
 
     /// Makes this the guard of a set. Handles that already exist do not know the new locks.
-    pub(crate) fn with_others(mut self, others: impl IntoIterator<Item = Hold>) -> Self {
-        self.handle.add(others.into_iter().map(Hold::into_claim));
+    pub(crate) fn with_others(mut self, others: impl IntoIterator<Item = WonLock>) -> Self {
+        self.handle.add(others.into_iter().map(WonLock::into_claim));
         self
     }
 
@@ -301,7 +301,7 @@ mod tests {
 
     use super::*;
     use crate::api::redlock::Redlock;
-    use crate::client::active_claim::ActiveClaims;
+    use crate::client::claim::ActiveClaims;
     use crate::client::context::ClientContext;
     use crate::client::{Client, ClientSettings};
     use crate::clock::SuspendableClock;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{select_all, try_join_all};
 
-use crate::client::active_claim::ActiveClaim;
+use crate::client::claim::ActiveClaim;
 use crate::error::{ExtendError, LostError, ValidityError};
 use crate::protocol::event::ExtensionFailure;
 use crate::protocol::fencing::token::FencingToken;

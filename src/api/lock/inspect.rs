@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use crate::client::Client;
-use crate::client::active_claim::CheckedLock;
+use crate::client::claim::CheckedLock;
 use crate::error::{InspectError, with_report};
 use crate::protocol::claim::holder::HolderStatus;
 use crate::protocol::report::Report;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
-use crate::client::active_claim::{CheckedLock, Purpose};
+use crate::client::claim::{CheckedLock, Purpose};
 use crate::client::request::{Access, LockRequest};
 use crate::error::{AcquireError, InspectError};
 

@@ -21,9 +21,9 @@ use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
 use crate::client::Client;
-use crate::client::acquire::{Hold, unless_held};
-use crate::client::active_claim::{ActiveClaim, CheckedLock};
 use crate::client::cause::Cause;
+use crate::client::claim::{ActiveClaim, CheckedLock};
+use crate::client::kinds::mutex::{WonLock, unless_held};
 use crate::client::queue::QueuePosition;
 use crate::client::request::LockRequest;
 use crate::clock::sleep_until;
@@ -159,7 +159,7 @@ impl Semaphore {
         &self,
         all: &CheckedLock,
         deadline: AcquireDeadline,
-    ) -> Result<Hold, AcquireError> {
+    ) -> Result<WonLock, AcquireError> {
         let (request, max_waiters) = (&self.request, self.request.max_waiters);
         // A caller that tries a permit needs round trips, and one that finds none to try does not. This second queue lets them
         // enter the local queue in the order of their calls. The first poll takes the place.
@@ -200,7 +200,7 @@ impl Semaphore {
         &self,
         all: &CheckedLock,
         deadline: AcquireDeadline,
-    ) -> Result<Hold, Option<AcquireError>> {
+    ) -> Result<WonLock, Option<AcquireError>> {
         // Clients begin with different permits. Otherwise, they would all compete for the first one.
         let begin = self.request.client.context.entropy.draw().jitter % self.permits as u64;
         let begin = usize::try_from(begin).expect("less than the number of permits");
@@ -313,7 +313,7 @@ impl Waiter<'_> {
         }
     }
 
-    async fn wait_for_permits(mut self, position: QueuePosition) -> Result<Hold, AcquireError> {
+    async fn wait_for_permits(mut self, position: QueuePosition) -> Result<WonLock, AcquireError> {
         let mut turn = Turn { claims: position.inherit(), position };
         if turn.claims.as_ref().is_some_and(|claims| !claims.serve(self.semaphore, self.all)) {
             self.update_failure();
@@ -360,7 +360,7 @@ struct Claims {
     semaphore: Semaphore,
     permits: Vec<CheckedLock>,
     /// Each returns the index of its permit.
-    running: FuturesUnordered<BoxFuture<'static, (usize, Result<Hold, AcquireError>)>>,
+    running: FuturesUnordered<BoxFuture<'static, (usize, Result<WonLock, AcquireError>)>>,
     ended: Vec<usize>,
 }
 

@@ -17,8 +17,8 @@ use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
 use crate::api::lock::mutex::Mutex;
-use crate::client::acquire::Hold;
-use crate::client::active_claim::CheckedLock;
+use crate::client::claim::CheckedLock;
+use crate::client::kinds::mutex::WonLock;
 use crate::client::request::LockRequest;
 use crate::error::{AcquireError, InspectError, SettingsError};
 use crate::protocol::settings::check_resource_count;
@@ -82,7 +82,7 @@ impl Kind for MutexAll {
     async fn wait(&self) -> Result<Guard, AcquireError> {
         self.check()?;
         let deadline = self.mutexes[0].request.deadline()?;
-        let mut held: Vec<Hold> = Vec::with_capacity(self.mutexes.len());
+        let mut held: Vec<WonLock> = Vec::with_capacity(self.mutexes.len());
         while let Some((next, later)) = self.mutexes[held.len()..].split_first() {
             let next = pin!(next.request.acquire(deadline));
             let later = pin!(join_all(later.iter().map(|mutex| mutex.request.acquire_if_free(deadline))));
@@ -106,7 +106,7 @@ impl Kind for MutexAll {
 
     async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
         self.check()?;
-        let mut held: Vec<Hold> = Vec::with_capacity(self.mutexes.len());
+        let mut held: Vec<WonLock> = Vec::with_capacity(self.mutexes.len());
         // Not at the same time: two clients could then get one half each, and both fail.
         for mutex in &self.mutexes {
             let Some(hold) = mutex.request.try_acquire().await? else { return Ok(None) };
@@ -126,7 +126,7 @@ impl Kind for MutexAll {
     }
 }
 
-fn guard(held: Vec<Hold>) -> Guard {
+fn guard(held: Vec<WonLock>) -> Guard {
     let mut held = held.into_iter();
     Guard::new(held.next().expect("at least one lock")).with_others(held)
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::client::active_claim::ActiveClaim;
-use crate::client::active_claim::results::{Results, WaitingExtension};
-use crate::client::active_claim::watching::Watching;
 use crate::client::cause::Cause;
+use crate::client::claim::ActiveClaim;
+use crate::client::claim::results::{Results, WaitingExtension};
+use crate::client::claim::watching::Watching;
 use crate::client::queue::QueuePosition;
 use crate::clock::sleep_until;
 use crate::protocol::claim::retry::LONGEST_SLEEP;

@@ -4,8 +4,8 @@ use std::future::Future;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::client::active_claim::{ActiveClaim, CheckedLock, Purpose};
 use crate::client::cause::Cause;
+use crate::client::claim::{ActiveClaim, CheckedLock, Purpose};
 use crate::client::queue::{Full, QueuePosition};
 use crate::client::request::LockRequest;
 use crate::clock::sleep_until;
@@ -22,16 +22,16 @@ use crate::protocol::wire::{Command, Key};
 const MAX_TIMEOUTS_TO_FIRST_RESULT: u32 = 6;
 
 /// A lock that is acquired, but has not reached the user yet. A drop gives it back.
-pub(crate) struct Hold(Option<Arc<ActiveClaim>>);
+pub(crate) struct WonLock(Option<Arc<ActiveClaim>>);
 
-impl Hold {
+impl WonLock {
     /// From now on, the caller must release the lock.
     pub(crate) fn into_claim(mut self) -> Arc<ActiveClaim> {
         self.0.take().expect("only this function takes it")
     }
 }
 
-impl Deref for Hold {
+impl Deref for WonLock {
     type Target = Arc<ActiveClaim>;
 
     fn deref(&self) -> &Arc<ActiveClaim> {
@@ -39,14 +39,14 @@ impl Deref for Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for WonLock {
     fn drop(&mut self) {
         self.0.iter().for_each(ActiveClaim::give_back);
     }
 }
 
 /// The result of a call that does not wait: a held lock is no error.
-pub(crate) fn unless_held(result: Result<Hold, AcquireError>) -> Result<Option<Hold>, AcquireError> {
+pub(crate) fn unless_held(result: Result<WonLock, AcquireError>) -> Result<Option<WonLock>, AcquireError> {
     match result {
         Err(AcquireError::Held(_)) => Ok(None),
         result => result.map(Some),
@@ -55,17 +55,17 @@ pub(crate) fn unless_held(result: Result<Hold, AcquireError>) -> Result<Option<H
 
 impl LockRequest {
     /// Waits for the lock. Several locks can share a [`deadline`](Self::deadline).
-    pub(crate) async fn acquire(&self, deadline: AcquireDeadline) -> Result<Hold, AcquireError> {
+    pub(crate) async fn acquire(&self, deadline: AcquireDeadline) -> Result<WonLock, AcquireError> {
         let checked = self.check()?;
         self.call(&checked.key, self.take(&checked, deadline)).await
     }
 
     /// The part of [`acquire`](Self::acquire) inside of its [`call`](Self::call).
-    pub(super) async fn take(
+    pub(crate) async fn take(
         &self,
         checked: &CheckedLock,
         deadline: AcquireDeadline,
-    ) -> Result<Hold, AcquireError> {
+    ) -> Result<WonLock, AcquireError> {
         let (key, mut max_waiters) = (&checked.key, self.max_waiters);
         loop {
             let position = tokio::select! {
@@ -88,24 +88,24 @@ impl LockRequest {
     }
 
     /// Acquires the lock if it is free. If another local caller is asking the nodes, its result is the answer.
-    pub(crate) async fn try_acquire(&self) -> Result<Option<Hold>, AcquireError> {
+    pub(crate) async fn try_acquire(&self) -> Result<Option<WonLock>, AcquireError> {
         self.try_acquire_until(AcquireDeadline::Once).await
     }
 
     pub(crate) async fn try_acquire_until(
         &self,
         deadline: AcquireDeadline,
-    ) -> Result<Option<Hold>, AcquireError> {
+    ) -> Result<Option<WonLock>, AcquireError> {
         let checked = self.check()?;
         unless_held(self.call(&checked.key, self.try_take(&checked, deadline)).await)
     }
 
     /// The part of [`try_acquire`](Self::try_acquire) inside of its [`call`](Self::call).
-    pub(super) async fn try_take(
+    pub(crate) async fn try_take(
         &self,
         checked: &CheckedLock,
         deadline: AcquireDeadline,
-    ) -> Result<Hold, AcquireError> {
+    ) -> Result<WonLock, AcquireError> {
         loop {
             if let Some(position) = self.client.queue.try_enter(&checked.key) {
                 return self.claim(checked, deadline, position).await;
@@ -117,7 +117,7 @@ impl LockRequest {
     }
 
     /// Acquires the lock if it is free and, as far as this client knows, no other client waits for it.
-    pub(crate) async fn acquire_if_free(&self, deadline: AcquireDeadline) -> Option<Hold> {
+    pub(crate) async fn acquire_if_free(&self, deadline: AcquireDeadline) -> Option<WonLock> {
         let checked = self.check().ok()?;
         let tried = self.call(&checked.key, async {
             match self.client.queue.try_enter(&checked.key).filter(|position| !position.yields_first()) {
@@ -162,8 +162,8 @@ impl LockRequest {
     pub(crate) async fn call(
         &self,
         key: &Key,
-        acquire: impl Future<Output = Result<Hold, AcquireError>>,
-    ) -> Result<Hold, AcquireError> {
+        acquire: impl Future<Output = Result<WonLock, AcquireError>>,
+    ) -> Result<WonLock, AcquireError> {
         let timer = AcquireTimer::begin(key, &self.group, &self.client.known_groups);
         let result = tokio::select! {
             biased;
@@ -189,7 +189,7 @@ impl LockRequest {
         checked: &CheckedLock,
         deadline: AcquireDeadline,
         position: QueuePosition,
-    ) -> Result<Hold, AcquireError> {
+    ) -> Result<WonLock, AcquireError> {
         let LockRequest { client, namespace, group, .. } = self;
         let CheckedLock { key, signature, config, purpose } = checked;
         let is_fenced = matches!(purpose, Purpose::Fenced | Purpose::Leadership);
@@ -226,7 +226,7 @@ impl LockRequest {
             active.record_turn(yielded_for);
         }
         active.begin_hold(group);
-        Ok(Hold(Some(active)))
+        Ok(WonLock(Some(active)))
     }
 }
 

@@ -7,9 +7,10 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 use tokio::time::{Instant as Timer, timeout, timeout_at};
 
+use super::eligibility::SharedVoters;
+use super::state::ConnectionState;
 use crate::clock::{Clock, SystemClock, sleep_until};
 use crate::error::ConnectError;
-use crate::node::redis::{ConnectionState, SharedVoters};
 use crate::protocol::quorum::Quorum;
 
 /// Waits for the first connections.

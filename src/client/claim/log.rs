@@ -3,8 +3,8 @@
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use crate::client::active_claim::results::LogMessage;
-use crate::client::active_claim::{ActiveClaim, ActiveClaimState, Purpose};
+use crate::client::claim::results::LogMessage;
+use crate::client::claim::{ActiveClaim, ActiveClaimState, Purpose};
 use crate::protocol::event::{Loss, ReleaseOutcome};
 use crate::protocol::settings::Renewal;
 use crate::protocol::time::Instant;

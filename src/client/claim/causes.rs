@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::client::active_claim::{ActiveClaim, ActiveClaimState};
 use crate::client::cause::Cause;
+use crate::client::claim::{ActiveClaim, ActiveClaimState};
 use crate::protocol::event::{AcquireFailure, Action, FailureReason, Notice};
 use crate::protocol::time::Instant;
 use crate::sync::lock;

@@ -16,9 +16,9 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::acquire::{Hold, unless_held};
-use crate::client::active_claim::{CheckedLock, Purpose};
 use crate::client::cause::Cause;
+use crate::client::claim::{CheckedLock, Purpose};
+use crate::client::kinds::mutex::{WonLock, unless_held};
 use crate::client::request::{Access, LockRequest};
 use crate::clock::sleep_until;
 use crate::error::AcquireError;
@@ -33,7 +33,10 @@ struct Admission(u64);
 
 impl LockRequest {
     /// Like [`acquire`](Self::acquire), for a reader or a writer.
-    pub(crate) async fn acquire_in_order(&self, mut deadline: AcquireDeadline) -> Result<Hold, AcquireError> {
+    pub(crate) async fn acquire_in_order(
+        &self,
+        mut deadline: AcquireDeadline,
+    ) -> Result<WonLock, AcquireError> {
         let lock = self.check()?;
         self.call(&lock.key, async {
             if self.access == Access::Read {
@@ -46,7 +49,7 @@ impl LockRequest {
     }
 
     /// Like [`try_acquire`](Self::try_acquire), for a reader or a writer.
-    pub(crate) async fn try_acquire_in_order(&self) -> Result<Option<Hold>, AcquireError> {
+    pub(crate) async fn try_acquire_in_order(&self) -> Result<Option<WonLock>, AcquireError> {
         let lock = self.check()?;
         let acquired = self.call(&lock.key, async {
             if self.access == Access::Read {
@@ -65,7 +68,7 @@ impl LockRequest {
         unless_held(acquired.await)
     }
 
-    async fn read(&self, lock: &CheckedLock, mut deadline: AcquireDeadline) -> Result<Hold, AcquireError> {
+    async fn read(&self, lock: &CheckedLock, mut deadline: AcquireDeadline) -> Result<WonLock, AcquireError> {
         let (claims, clock) = (&self.client.claims, &*self.client.context.clock);
         let denial = match self.try_to_read(lock, deadline).await? {
             Break(hold) => return Ok(hold),
@@ -103,7 +106,7 @@ impl LockRequest {
         &self,
         lock: &CheckedLock,
         deadline: &mut AcquireDeadline,
-    ) -> Result<Hold, AcquireError> {
+    ) -> Result<WonLock, AcquireError> {
         let _gate = self.take_gate(lock, deadline).await?;
         let (deadline, mut reader, mut last_denial) = (*deadline, lock.clone(), None);
         loop {
@@ -147,7 +150,7 @@ impl LockRequest {
         &self,
         lock: &CheckedLock,
         deadline: AcquireDeadline,
-    ) -> Result<ControlFlow<Hold, AcquireError>, AcquireError> {
+    ) -> Result<ControlFlow<WonLock, AcquireError>, AcquireError> {
         use AcquireError::{Held, NoQuorum, NotReady, TooLate};
         match self.take(lock, AcquireDeadline::OnceUntil(deadline.ends_at())).await {
             Err(error @ (Held(_) | NoQuorum(_) | NotReady { .. } | TooLate(_))) => Ok(Continue(error)),
@@ -165,7 +168,7 @@ impl LockRequest {
         &self,
         lock: &CheckedLock,
         deadline: &mut AcquireDeadline,
-    ) -> Result<Hold, AcquireError> {
+    ) -> Result<WonLock, AcquireError> {
         let hold = self.take(&self.gate(lock), *deadline).await.map_err(|error| match &error {
             // The local caller that has the gate may itself wait for the lock.
             AcquireError::Held(held) if held.is_local() => self.local_cause(lock).unwrap_or(error),
@@ -193,7 +196,7 @@ impl LockRequest {
     }
 }
 
-fn with_gate(lock: Hold, gate: Hold) -> Hold {
+fn with_gate(lock: WonLock, gate: WonLock) -> WonLock {
     lock.keep_gate(gate.into_claim());
     lock
 }

@@ -4,191 +4,29 @@
 //! Each client has its own connection. On one connection, commands and answers keep their order. A node executes
 //! commands in the order of their arrival.
 //!
-//! Nodes that are [like production](MemoryGroup::is_like_production) also do what the tasks of real nodes do at each
+//! Nodes that are [like production](super::MemoryGroup::is_like_production) also do what the tasks of real nodes do at each
 //! connect: the client finds out whether the server has restarted, and holders check their keys.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::{Listener, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
-use crate::clock::{Clock, RuntimeClock, sleep_until};
-use crate::entropy::{Entropy, SeededEntropy};
+use super::clock::{NodeClock, Skew};
+use super::host::{ClientNumber, Host, Partition};
+use crate::clock::{Clock, sleep_until};
+use crate::node::{Listener, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
 use crate::protocol::fencing::marker::{Process, VoteCheck};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::restart_check::{Identity, InfoReply, Voters};
 use crate::protocol::round::RoundId;
 use crate::protocol::session::{SentCommand, Session};
-use crate::protocol::settings::LockConfig;
 use crate::protocol::store::{Messenger, Store};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command, Key, NodeAnswer, NodeIndex, Unknown, Value, Waiter};
 use crate::sync::lock;
-
-/// The number of a client, in the order in which the clients connected.
-pub(crate) type ClientNumber = usize;
-
-/// How a client is cut off from a node: see [`MemoryNodes::partition`](crate::testing::MemoryNodes::partition).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Partition {
-    /// Commands do not reach the node.
-    CommandsLost,
-    /// The node executes commands, but its answers are lost.
-    AnswersLost,
-    /// Commands are held back. They reach the node, in order, when the partition ends.
-    CommandsHeld,
-}
-
-impl Partition {
-    pub(crate) fn effect(self) -> &'static str {
-        match self {
-            Partition::CommandsLost => "commands are lost",
-            Partition::AnswersLost => "answers are lost",
-            Partition::CommandsHeld => "commands are held back",
-        }
-    }
-}
-
-/// A wrong clock: see [`MemoryNodes::skew`](crate::testing::MemoryNodes::skew).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Skew {
-    /// The clock runs faster by this rate, or slower if negative. At -1 000 000 it stops.
-    PartsPerMillion(i32),
-    /// The clock jumps ahead, so that keys expire early.
-    Ahead(Duration),
-    /// The clock jumps back, so that keys live longer.
-    Back(Duration),
-}
-
-/// Runs clients in simulated processes. It owns the time, and carries all messages to the clients, because a paused process must not
-/// react to them.
-pub(crate) trait Host: Clock {
-    /// The running process creates a client. Returns the partitions of this process.
-    fn connects(&self, client: ClientNumber) -> BTreeMap<NodeIndex, Partition>;
-
-    fn sends_command(&self, client: ClientNumber, command: &Command);
-
-    /// Calls `message` in the process of the client.
-    fn deliver(&self, client: ClientNumber, message: Box<dyn FnOnce() + Send>);
-
-    /// Asks for a call of [`MemoryNode::wake`].
-    fn wake_nodes_at(&self, moment: Instant);
-
-    /// Adds the start or the end of a fault to the timeline.
-    fn record_fault(&self, what: fmt::Arguments<'_>);
-
-    /// The running process has acquired a lock. `id` identifies this hold.
-    fn hold_begins(&self, id: usize, key: &Key, config: &LockConfig, token: Option<FencingToken>);
-
-    /// Can be called several times for one hold.
-    fn hold_ends(&self, id: usize, is_lost: bool);
-}
-
-/// In-memory nodes, their clients and the history.
-pub(crate) struct MemoryGroup {
-    pub(crate) nodes: Box<[Arc<MemoryNode>]>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) host: Option<Arc<dyn Host>>,
-    pub(crate) seed: u64,
-    /// Whether clients notice restarts and changed keys, as with real servers. Otherwise, a restarted node can vote at once.
-    pub(crate) is_like_production: bool,
-    /// For locks that a test sets without a client.
-    pub(crate) entropy: SeededEntropy,
-    /// The names of the clients.
-    pub(crate) clients: Mutex<Vec<String>>,
-    pub(crate) history: Mutex<Vec<(Instant, String)>>,
-}
-
-/// Identifies a client of these nodes. `Weak`, because the nodes keep a reference to the client.
-pub(crate) struct MemoryClient {
-    pub(crate) group: Weak<MemoryGroup>,
-    pub(crate) number: ClientNumber,
-}
-
-/// What a new client needs to use the nodes.
-pub(crate) struct MemoryContext {
-    pub(crate) nodes: Box<[Arc<dyn Node>]>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) client: MemoryClient,
-}
-
-impl MemoryGroup {
-    pub(crate) fn new(
-        count: usize,
-        seed: u64,
-        is_like_production: bool,
-        host: Option<Arc<dyn Host>>,
-    ) -> Self {
-        let clock: Arc<dyn Clock> = match &host {
-            Some(host) => host.clone(),
-            None => Arc::new(RuntimeClock::new()),
-        };
-        MemoryGroup {
-            nodes: (0..count)
-                .map(|_| Arc::new(MemoryNode::new(clock.clone(), is_like_production, host.clone())))
-                .collect(),
-            host,
-            clock,
-            seed,
-            is_like_production,
-            entropy: SeededEntropy::new(seed, u64::MAX),
-            clients: Mutex::default(),
-            history: Mutex::default(),
-        }
-    }
-
-    /// Connects a new client to all nodes. Returns its name, which is `name` if that is given. `voters` is only used if the
-    /// nodes are like production.
-    pub(crate) fn connect(
-        self: &Arc<Self>,
-        name: Option<&str>,
-        node_events: &Arc<dyn NodeEvents>,
-        voters: &Arc<watch::Sender<Voters>>,
-    ) -> (String, MemoryContext) {
-        let mut clients = lock(&self.clients);
-        let number = clients.len();
-        let name = name.map_or_else(|| format!("client-{}", number + 1), str::to_owned);
-        clients.push(name.clone());
-        let partitions = self.host.as_ref().map(|host| host.connects(number)).unwrap_or_default();
-        // Keep `clients` locked, so that a client has the same number at all nodes.
-        for (index, node) in self.nodes.iter().enumerate() {
-            let voters = self.is_like_production.then(|| voters.clone());
-            node.accept(index, Arc::downgrade(node_events), voters);
-        }
-        drop(clients);
-        partitions.into_iter().for_each(|(node, partition)| self.nodes[node].cut(number, partition));
-        let connect = |node: &Arc<MemoryNode>| {
-            Arc::new(MemoryConnection { node: node.clone(), client: number }) as Arc<dyn Node>
-        };
-        let context = MemoryContext {
-            nodes: self.nodes.iter().map(connect).collect(),
-            clock: self.clock.clone(),
-            entropy: Arc::new(SeededEntropy::new(self.seed, number as u64)),
-            client: MemoryClient { group: Arc::downgrade(self), number },
-        };
-        (name, context)
-    }
-}
-
-impl fmt::Debug for MemoryGroup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "MemoryNodes({}, seed {})", self.nodes.len(), self.seed)
-    }
-}
-
-impl Drop for MemoryGroup {
-    /// Clients can outlive the group. Then no fault can be ended any more, so commands must not wait for its end.
-    fn drop(&mut self) {
-        self.nodes.iter().for_each(MemoryNode::fail_instead_of_waiting);
-    }
-}
 
 /// The connection of one client to one node.
 pub(crate) struct MemoryConnection {
@@ -911,45 +749,10 @@ impl ClientConnection {
     }
 }
 
-/// The clock of a node, which can be wrong.
-struct NodeClock {
-    /// When the clock was last changed.
-    since: Instant,
-    /// The time that the clock showed at `since`.
-    said: Instant,
-    parts_per_million: i32,
-}
-
-impl Default for NodeClock {
-    fn default() -> Self {
-        NodeClock { since: Instant::from_nanos(0), said: RuntimeClock::BEGIN, parts_per_million: 0 }
-    }
-}
-
-impl NodeClock {
-    /// Returns the time that the clock shows.
-    fn at(&self, now: Instant) -> Instant {
-        const MILLION: i64 = 1_000_000;
-        let rate = (MILLION + i64::from(self.parts_per_million)).max(0).unsigned_abs();
-        let ran = now.since(self.since).as_nanos() * u128::from(rate) / u128::from(MILLION.unsigned_abs());
-        self.said + Duration::from_nanos(u64::try_from(ran).unwrap_or(u64::MAX))
-    }
-
-    fn skew(&mut self, skew: Skew, now: Instant) {
-        self.said = self.at(now);
-        self.since = now;
-        match skew {
-            Skew::PartsPerMillion(parts_per_million) => self.parts_per_million = parts_per_million,
-            Skew::Ahead(by) => self.said = self.said + by,
-            Skew::Back(by) => self.said = self.said - by,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::Listener;
+    use crate::clock::RuntimeClock;
     use crate::protocol::round::RoundId;
     use crate::protocol::time::Ttl;
     use crate::protocol::wire::NodeIndex;

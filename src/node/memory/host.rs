@@ -1,0 +1,59 @@
+//! What nodes in memory need from simulated processes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::clock::Clock;
+use crate::protocol::fencing::token::FencingToken;
+use crate::protocol::settings::LockConfig;
+use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, Key, NodeIndex};
+
+/// The number of a client, in the order in which the clients connected.
+pub(crate) type ClientNumber = usize;
+
+/// How a client is cut off from a node: see [`MemoryNodes::partition`](crate::testing::MemoryNodes::partition).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Partition {
+    /// Commands do not reach the node.
+    CommandsLost,
+    /// The node executes commands, but its answers are lost.
+    AnswersLost,
+    /// Commands are held back. They reach the node, in order, when the partition ends.
+    CommandsHeld,
+}
+
+impl Partition {
+    pub(crate) fn effect(self) -> &'static str {
+        match self {
+            Partition::CommandsLost => "commands are lost",
+            Partition::AnswersLost => "answers are lost",
+            Partition::CommandsHeld => "commands are held back",
+        }
+    }
+}
+
+/// Runs clients in simulated processes. It owns the time, and carries all messages to the clients, because a paused process must not
+/// react to them.
+pub(crate) trait Host: Clock {
+    /// The running process creates a client. Returns the partitions of this process.
+    fn connects(&self, client: ClientNumber) -> BTreeMap<NodeIndex, Partition>;
+
+    fn sends_command(&self, client: ClientNumber, command: &Command);
+
+    /// Calls `message` in the process of the client.
+    fn deliver(&self, client: ClientNumber, message: Box<dyn FnOnce() + Send>);
+
+    /// Asks for a call of `MemoryNode::wake`.
+    fn wake_nodes_at(&self, moment: Instant);
+
+    /// Adds the start or the end of a fault to the timeline.
+    fn record_fault(&self, what: fmt::Arguments<'_>);
+
+    /// The running process has acquired a lock. `id` identifies this hold.
+    fn hold_begins(&self, id: usize, key: &Key, config: &LockConfig, token: Option<FencingToken>);
+
+    /// Can be called several times for one hold.
+    fn hold_ends(&self, id: usize, is_lost: bool);
+}
