@@ -9,7 +9,7 @@ use crate::api::diagnose::Finding;
 use crate::config::client::ClientConfig;
 use crate::config::node::Nodes;
 use crate::error::SettingsError;
-use crate::node::memory::MemoryGroup;
+use crate::node::backend::Backend;
 use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::restart_check::RestartProtection;
 use crate::protocol::settings::{Backoff, Renewal, WaitBy};
@@ -38,16 +38,16 @@ use crate::protocol::time::Drift;
 pub struct RedlockBuilder {
     pub(super) config: ClientConfig,
     /// Replaces the nodes in `config`.
-    pub(super) memory: Option<Arc<MemoryGroup>>,
+    pub(super) backend: Option<Arc<dyn Backend>>,
 }
 
 impl RedlockBuilder {
     pub(crate) fn new(config: ClientConfig) -> Self {
-        RedlockBuilder { config, memory: None }
+        RedlockBuilder { config, backend: None }
     }
 
-    pub(crate) fn in_memory(nodes: Arc<MemoryGroup>) -> Self {
-        RedlockBuilder { config: ClientConfig::default(), memory: Some(nodes) }
+    pub(crate) fn with_backend(backend: Arc<dyn Backend>) -> Self {
+        RedlockBuilder { config: ClientConfig::default(), backend: Some(backend) }
     }
 
     /// Reads settings from the environment. `REDLOCK_NODES` is required.
@@ -103,7 +103,7 @@ impl RedlockBuilder {
     ///
     /// In a password, special characters must be percent-encoded: `%40` for `@`, `%2C` for a comma. [`NodeConfig::password`](crate::NodeConfig::password) needs no encoding.
     pub fn nodes(mut self, nodes: impl Into<Nodes>) -> Self {
-        self.memory = None;
+        self.backend = None;
         self.config.nodes = nodes.into().0;
         self.config.nodes_variable = None;
         self
@@ -303,9 +303,9 @@ impl<'de> serde::Deserialize<'de> for RedlockBuilder {
 impl fmt::Debug for RedlockBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut builder = f.debug_struct("RedlockBuilder");
-        match &self.memory {
+        match &self.backend {
             None => builder.field("nodes", &self.config.nodes),
-            Some(group) => builder.field("nodes", group),
+            Some(backend) => builder.field("nodes", backend),
         };
         builder
             .field("namespace", &printable(&self.config.namespace))

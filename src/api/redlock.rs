@@ -21,7 +21,6 @@ use crate::client::request::LockRequest;
 use crate::client::{Client, recovery};
 use crate::error::{BootstrapError, InspectError};
 use crate::node::Facts;
-use crate::node::memory::MemoryClient;
 use crate::protocol::report::Report;
 use crate::protocol::round::Round;
 use crate::protocol::settings::check_namespace;
@@ -50,7 +49,7 @@ use crate::protocol::wire::{Answer, Command, Key};
 #[doc(alias = "Locker")]
 #[derive(Clone)]
 pub struct Redlock {
-    client: Arc<Client>,
+    pub(crate) client: Arc<Client>,
     namespace: Arc<str>,
     /// Possible mistakes in the settings.
     findings: Arc<[Finding]>,
@@ -59,11 +58,6 @@ pub struct Redlock {
 impl Redlock {
     pub(crate) fn of(client: Arc<Client>, namespace: &str, findings: Vec<Finding>) -> Self {
         Redlock { client, namespace: namespace.into(), findings: findings.into() }
-    }
-
-    /// Returns the number of this client, if its nodes are in memory.
-    pub(crate) fn memory(&self) -> Option<&MemoryClient> {
-        self.client.settings.memory.as_ref()
     }
 
     /// Returns a client for another namespace. Locks in different namespaces are independent. The connections are shared.

@@ -33,7 +33,7 @@ use self::recovery::NodeRecovery;
 use self::script_check::ScriptCheck;
 use crate::clock::sleep_until;
 use crate::monitoring;
-use crate::node::memory::MemoryClient;
+use crate::node::backend::Environment;
 use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::settings::{LockConfig, LockOptions};
 use crate::protocol::wire::{Command, Key, Signature};
@@ -75,20 +75,18 @@ pub(crate) struct ClientSettings {
     pub(crate) max_waiters: usize,
     pub(crate) holder: String,
     pub(crate) fencing_after_data_loss: FencingAfterDataLoss,
-    /// The number of this client, if its nodes are in memory.
-    pub(crate) memory: Option<MemoryClient>,
 }
 
 impl Client {
     /// Creates a client, and starts the renewal of its locks.
     pub(crate) fn start(
-        context: ClientContext,
+        environment: Environment,
         claims: Arc<ActiveClaims>,
         settings: ClientSettings,
     ) -> Arc<Self> {
         monitoring::describe_metrics();
+        let context = Arc::new(ClientContext::new(environment));
         claims.start_renewals(&context);
-        let context = Arc::new(context);
         let queue_context = context.clone();
         Arc::new(Client {
             context,
@@ -102,11 +100,11 @@ impl Client {
         })
     }
 
-    /// Checks whether `needed` nodes run the scripts of a lock. Nodes in memory have no scripts.
+    /// Checks whether `needed` nodes run the scripts of a lock.
     pub(crate) async fn check_scripts(&self, key: &Key, needed: usize) -> ScriptCheck {
-        match self.settings.memory {
-            Some(_) => ScriptCheck::default(),
-            None => ScriptCheck::run(&self.context, self.config(), key, needed).await,
+        match self.context.nodes.iter().any(|node| node.has_scripts()) {
+            true => ScriptCheck::run(&self.context, self.config(), key, needed).await,
+            false => ScriptCheck::default(),
         }
     }
 

@@ -10,6 +10,7 @@ use crate::protocol::round::RoundId;
 use crate::protocol::time::Ttl;
 use crate::protocol::wire::{Answer, Command, Key, NodeAnswer, NodeIndex, Refusal, Unknown, Value};
 
+pub(crate) mod backend;
 pub(crate) mod memory;
 pub(crate) mod read_only;
 pub(crate) mod redis;
@@ -29,6 +30,11 @@ pub(crate) trait Node: Send + Sync + 'static {
 
     /// Removes the watcher.
     fn unwatch(&self, _key: &Key, _watcher: &Weak<dyn Watcher>) {}
+
+    /// Returns whether the commands need scripts, which the node may lack.
+    fn has_scripts(&self) -> bool {
+        false
+    }
 
     /// Returns the state of the node, for diagnostics. `None` for a node in memory. Waits `patience` for its replies.
     ///

@@ -21,6 +21,10 @@ impl Node for ReadOnlyNode {
         }
     }
 
+    fn has_scripts(&self) -> bool {
+        self.0.has_scripts()
+    }
+
     fn facts(&self, unused: &Key, patience: Duration) -> FactsFuture {
         self.0.facts(unused, patience)
     }

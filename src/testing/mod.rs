@@ -135,7 +135,7 @@ impl MemoryNodes {
     /// Creates a client with other settings. Unless you set a [holder name](RedlockBuilder::holder), the clients are called `client-1`, `client-2`
     /// and so on.
     pub fn builder(&self) -> RedlockBuilder {
-        RedlockBuilder::in_memory(self.group.clone()).namespace(&*self.namespace)
+        RedlockBuilder::with_backend(self.group.clone()).namespace(&*self.namespace)
     }
 
     /// Returns a handle to the same nodes, with another namespace for [`hold`](MemoryNodes::hold), [`lose`](MemoryNodes::lose),
@@ -398,13 +398,11 @@ impl MemoryNodes {
 
     #[track_caller]
     fn number_of(&self, client: &Redlock) -> ClientNumber {
-        let client = client.memory();
-        let ours = client.filter(|client| std::ptr::eq(client.group.as_ptr(), Arc::as_ptr(&self.group)));
-        ours.expect("a client of these nodes").number
+        self.group.number_of(&*client.client.claims).expect("a client of these nodes")
     }
 
     fn name_of(&self, client: ClientNumber) -> String {
-        lock(&self.group.clients)[client].clone()
+        lock(&self.group.clients)[client].name.clone()
     }
 }
 

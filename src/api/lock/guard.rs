@@ -296,45 +296,40 @@ impl fmt::Debug for Guard {
 mod tests {
     use std::sync::Arc;
 
-    use tokio::runtime::Handle;
     use tokio::time::{Instant as Timer, sleep};
 
     use super::*;
+    use crate::api::builder::RedlockBuilder;
     use crate::api::redlock::Redlock;
-    use crate::client::claim::ActiveClaims;
-    use crate::client::context::ClientContext;
-    use crate::client::{Client, ClientSettings};
     use crate::clock::SuspendableClock;
+    use crate::config::client::ClientConfig;
+    use crate::error::ConnectError;
     use crate::node::NodeEvents;
-    use crate::node::memory::MemoryContext;
-    use crate::protocol::fencing::recovery::FencingAfterDataLoss;
-    use crate::protocol::settings::{DEFAULT_NAMESPACE, LockOptions};
+    use crate::node::backend::{Backend, Started};
     use crate::testing::MemoryNodes;
 
     const TTL: Duration = Duration::from_secs(10);
 
     /// A client whose machine can be suspended. The nodes run on other machines.
     fn a_client_that_may_sleep(nodes: &MemoryNodes) -> (Redlock, SuspendableClock) {
+        #[derive(Debug)]
+        struct Laptop(Arc<dyn Backend>, SuspendableClock);
+
+        impl Backend for Laptop {
+            fn start(
+                &self,
+                settings: &ClientConfig,
+                events: Arc<dyn NodeEvents>,
+            ) -> Result<Started, ConnectError> {
+                let mut started = self.0.start(settings, events)?;
+                started.environment.clock = Arc::new(self.1.clone());
+                Ok(started)
+            }
+        }
+
         let clock = SuspendableClock::new();
-        let claims = Arc::new(ActiveClaims::default());
-        let node_events: Arc<dyn NodeEvents> = claims.clone();
-        let (holder, MemoryContext { nodes: connections, entropy, .. }) =
-            nodes.group.connect(Some("laptop"), &node_events, &Arc::default());
-        let runtime = Handle::current();
-        let context =
-            ClientContext::new(runtime, connections, Arc::new(clock.clone()), entropy, Arc::default());
-        let names = (0..nodes.len()).map(|node| node.to_string().into()).collect();
-        let options = LockOptions { ttl: TTL, ..LockOptions::default() };
-        let settings = ClientSettings {
-            config: Arc::new(options.check(&names).expect("settings that fit")),
-            options,
-            acquire_timeout: Some(TTL),
-            max_waiters: usize::MAX,
-            holder,
-            fencing_after_data_loss: FencingAfterDataLoss::default(),
-            memory: None,
-        };
-        (Redlock::of(Client::start(context, claims, settings), DEFAULT_NAMESPACE, Vec::new()), clock)
+        let builder = RedlockBuilder::with_backend(Arc::new(Laptop(nodes.group.clone(), clock.clone())));
+        (builder.ttl(TTL).connect_lazy().expect("valid settings"), clock)
     }
 
     /// Guarantee: Reported loss

@@ -214,6 +214,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::client::claim::ActiveClaims;
+    use crate::node::backend::{Backend, Environment, Started};
     use crate::node::{Node, ReplySender, ScanFuture};
     use crate::testing::MemoryNodes;
 
@@ -231,12 +233,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn endless_scan_of_a_majority_times_out() {
-        let client = MemoryNodes::new(1).redlock().mutex("a").request.client.clone();
-        let ClientContext { runtime, clock, entropy, .. } = &*client.context;
-        let nodes: Box<[Arc<dyn Node>]> = Box::new([Arc::new(EndlessScan)]);
+        let started = MemoryNodes::new(1).group.start(&Default::default(), Arc::new(ActiveClaims::default()));
+        let Started { environment, config, .. } = started.expect("valid settings");
         let context =
-            ClientContext::new(runtime.clone(), nodes, clock.clone(), entropy.clone(), Arc::default());
-        let config = LockConfig { node_timeout: MIN_TIMEOUT, ..LockConfig::clone(client.config()) };
+            ClientContext::new(Environment { nodes: Box::new([Arc::new(EndlessScan)]), ..environment });
+        let config = LockConfig { node_timeout: MIN_TIMEOUT, ..config };
         let search = Search { context: &context, config, namespace: "redlock" };
         let scan = tokio::time::timeout(Duration::from_secs(61), search.scan(b"", 1));
         let error = scan.await.expect("it ends").expect_err("no node has finished").to_string();

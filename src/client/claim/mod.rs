@@ -328,7 +328,7 @@ impl ActiveClaim {
         if !self.is_gate() {
             let _ = self.held.set(HoldTimer::begin(&self.key, group));
         }
-        if let Some(host) = &self.context.host {
+        if let Some(host) = &self.context.hold_observer {
             let token = self.fencing_token();
             host.hold_begins(self.address(), &self.key, &self.config, token);
         }
@@ -337,7 +337,7 @@ impl ActiveClaim {
     /// Ends the measurement, and releases the gate. Returns `true` if this is the first loss of a held lock.
     fn end_hold(&self, loss: Option<Loss>) -> bool {
         self.gate.get().into_iter().for_each(Self::request_release);
-        if let Some(host) = &self.context.host {
+        if let Some(host) = &self.context.hold_observer {
             host.hold_ends(self.address(), loss.is_some() || self.is_revoked());
         }
         self.held.get().is_some_and(|held| held.end(loss))

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::clock::Clock;
-use crate::protocol::fencing::token::FencingToken;
-use crate::protocol::settings::LockConfig;
+use crate::node::backend::HoldObserver;
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Command, Key, NodeIndex};
+use crate::protocol::wire::{Command, NodeIndex};
 
 /// The number of a client, in the order in which the clients connected.
 pub(crate) type ClientNumber = usize;
@@ -36,7 +35,7 @@ impl Partition {
 
 /// Runs clients in simulated processes. It owns the time, and carries all messages to the clients, because a paused process must not
 /// react to them.
-pub(crate) trait Host: Clock {
+pub(crate) trait Host: Clock + HoldObserver {
     /// The running process creates a client. Returns the partitions of this process.
     fn connects(&self, client: ClientNumber) -> BTreeMap<NodeIndex, Partition>;
 
@@ -50,10 +49,4 @@ pub(crate) trait Host: Clock {
 
     /// Adds the start or the end of a fault to the timeline.
     fn record_fault(&self, what: fmt::Arguments<'_>);
-
-    /// The running process has acquired a lock. `id` identifies this hold.
-    fn hold_begins(&self, id: usize, key: &Key, config: &LockConfig, token: Option<FencingToken>);
-
-    /// Can be called several times for one hold.
-    fn hold_ends(&self, id: usize, is_lost: bool);
 }

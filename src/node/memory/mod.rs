@@ -5,18 +5,18 @@
 //! | `clock.rs` | the clock of a node, which can be wrong |
 //! | `host.rs` | the interface of simulated processes |
 //! | `server.rs` | one node, its connections and their faults |
-//! | `mod.rs` | a group of nodes, and its clients |
+//! | `mod.rs` | the back end: a group of nodes, and its clients |
 
 use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 
-use tokio::sync::watch;
-
 use self::server::MemoryConnection;
 use crate::clock::{Clock, RuntimeClock};
-use crate::entropy::{Entropy, SeededEntropy};
+use crate::config::client::ClientConfig;
+use crate::entropy::SeededEntropy;
+use crate::error::ConnectError;
+use crate::node::backend::{Backend, Environment, HoldObserver, Started, current_runtime, voters};
 use crate::node::{Node, NodeEvents};
-use crate::protocol::restart_check::Voters;
 use crate::protocol::time::Instant;
 use crate::sync::lock;
 
@@ -39,23 +39,14 @@ pub(crate) struct MemoryGroup {
     pub(crate) is_like_production: bool,
     /// For locks that a test sets without a client.
     pub(crate) entropy: SeededEntropy,
-    /// The names of the clients.
-    pub(crate) clients: Mutex<Vec<String>>,
+    pub(crate) clients: Mutex<Vec<MemoryClient>>,
     pub(crate) history: Mutex<Vec<(Instant, String)>>,
 }
 
-/// Identifies a client of these nodes. `Weak`, because the nodes keep a reference to the client.
 pub(crate) struct MemoryClient {
-    pub(crate) group: Weak<MemoryGroup>,
-    pub(crate) number: ClientNumber,
-}
-
-/// What a new client needs to use the nodes.
-pub(crate) struct MemoryContext {
-    pub(crate) nodes: Box<[Arc<dyn Node>]>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) client: MemoryClient,
+    pub(crate) name: String,
+    /// Identifies the client.
+    events: Weak<dyn NodeEvents>,
 }
 
 impl MemoryGroup {
@@ -83,36 +74,42 @@ impl MemoryGroup {
         }
     }
 
-    /// Connects a new client to all nodes. Returns its name, which is `name` if that is given. `voters` is only used if the
-    /// nodes are like production.
-    pub(crate) fn connect(
-        self: &Arc<Self>,
-        name: Option<&str>,
-        node_events: &Arc<dyn NodeEvents>,
-        voters: &Arc<watch::Sender<Voters>>,
-    ) -> (String, MemoryContext) {
+    pub(crate) fn number_of(&self, events: &dyn NodeEvents) -> Option<ClientNumber> {
+        lock(&self.clients).iter().position(|client| std::ptr::addr_eq(client.events.as_ptr(), events))
+    }
+}
+
+impl Backend for MemoryGroup {
+    fn start(&self, settings: &ClientConfig, events: Arc<dyn NodeEvents>) -> Result<Started, ConnectError> {
+        let names: Arc<[Arc<str>]> =
+            (0..self.nodes.len()).map(|node| format!("memory-{node}").into()).collect();
+        let config = settings.options.check(&names)?;
+        let runtime = current_runtime()?;
+        let voters = self.is_like_production.then(|| voters(settings, &config, names.iter().map(|_| false)));
         let mut clients = lock(&self.clients);
-        let number = clients.len();
-        let name = name.map_or_else(|| format!("client-{}", number + 1), str::to_owned);
-        clients.push(name.clone());
+        let (number, events) = (clients.len(), Arc::downgrade(&events));
+        let holder = settings.holder.clone().unwrap_or_else(|| format!("client-{}", number + 1));
+        clients.push(MemoryClient { name: holder.clone(), events: events.clone() });
         let partitions = self.host.as_ref().map(|host| host.connects(number)).unwrap_or_default();
         // Keep `clients` locked, so that a client has the same number at all nodes.
         for (index, node) in self.nodes.iter().enumerate() {
-            let voters = self.is_like_production.then(|| voters.clone());
-            node.accept(index, Arc::downgrade(node_events), voters);
+            node.accept(index, events.clone(), voters.clone());
         }
         drop(clients);
         partitions.into_iter().for_each(|(node, partition)| self.nodes[node].cut(number, partition));
         let connect = |node: &Arc<MemoryNode>| {
             Arc::new(MemoryConnection { node: node.clone(), client: number }) as Arc<dyn Node>
         };
-        let context = MemoryContext {
+        let environment = Environment {
             nodes: self.nodes.iter().map(connect).collect(),
             clock: self.clock.clone(),
             entropy: Arc::new(SeededEntropy::new(self.seed, number as u64)),
-            client: MemoryClient { group: Arc::downgrade(self), number },
+            voters: voters.unwrap_or_default(),
+            runtime,
+            own_thread: None,
+            hold_observer: self.host.clone().map(|host| host as Arc<dyn HoldObserver>),
         };
-        (name, context)
+        Ok(Started { environment, config, holder, ready: Box::pin(std::future::ready(Ok(()))) })
     }
 }
 

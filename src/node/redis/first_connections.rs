@@ -14,16 +14,15 @@ use crate::error::ConnectError;
 use crate::protocol::quorum::Quorum;
 
 /// Waits for the first connections.
-#[derive(Default)]
-pub(crate) struct FirstConnections {
-    pub(crate) states: Vec<watch::Receiver<ConnectionState>>,
-    pub(crate) names: Arc<[Arc<str>]>,
+pub(super) struct FirstConnections {
+    pub(super) states: Vec<watch::Receiver<ConnectionState>>,
+    pub(super) names: Arc<[Arc<str>]>,
     /// How long to wait for the reasons of all nodes, if no majority is possible.
-    pub(crate) patience: Duration,
+    pub(super) patience: Duration,
     /// How long to wait while a majority is possible.
-    pub(crate) max_wait: Duration,
-    pub(crate) grace: Duration,
-    pub(crate) voters: Option<(SharedVoters, Arc<SystemClock>)>,
+    pub(super) max_wait: Duration,
+    pub(super) grace: Duration,
+    pub(super) voters: SharedVoters,
 }
 
 /// `connect` waits no longer than this for nodes that cannot vote yet.
@@ -31,10 +30,7 @@ const LONGEST_WAIT_FOR_VOTERS: Duration = Duration::from_secs(3);
 
 impl FirstConnections {
     /// Waits until a majority is connected, then a short time for the other nodes, and then until a majority can vote.
-    pub(crate) async fn majority(mut self) -> Result<(), ConnectError> {
-        if self.states.is_empty() {
-            return Ok(());
-        }
+    pub(super) async fn majority(mut self) -> Result<(), ConnectError> {
         let majority = Quorum::of(self.states.len()).majority();
         let (mut up, started) = (0, Timer::now());
         let mut first_states: FuturesUnordered<_> =
@@ -63,9 +59,8 @@ impl FirstConnections {
 
     /// Waits until a majority can vote, so that `try_acquire` works, but at most for `LONGEST_WAIT_FOR_VOTERS`.
     async fn voters(&self) {
-        let Some((voters, clock)) = &self.voters else { return };
-        let deadline = clock.now() + LONGEST_WAIT_FOR_VOTERS;
-        let mut voters = voters.subscribe();
+        let deadline = SystemClock.now() + LONGEST_WAIT_FOR_VOTERS;
+        let mut voters = self.voters.subscribe();
         loop {
             let votes_from = voters.borrow_and_update().majority_votes_from();
             let all_are_up =
@@ -74,7 +69,7 @@ impl FirstConnections {
                 return;
             }
             tokio::select! {
-                () = sleep_until(&**clock, votes_from.min(deadline)) => return,
+                () = sleep_until(&SystemClock, votes_from.min(deadline)) => return,
                 changed = voters.changed() => if changed.is_err() { return },
             }
         }

@@ -10,6 +10,7 @@ use std::{fmt, panic};
 
 use super::timeline::Timeline;
 use crate::clock::{Clock, RuntimeClock};
+use crate::node::backend::HoldObserver;
 use crate::node::memory::{ClientNumber, Host, Partition};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::settings::LockConfig;
@@ -254,7 +255,9 @@ impl Host for World {
     fn record_fault(&self, what: fmt::Arguments<'_>) {
         self.push(what.to_string(), true);
     }
+}
 
+impl HoldObserver for World {
     fn hold_begins(&self, id: usize, key: &Key, config: &LockConfig, token: Option<FencingToken>) {
         let Some(pid) = self.state().current else { return };
         let (ttl, restart_wait) = (config.ttl.as_duration(), config.longest_life(config.max_ttl));

@@ -1,0 +1,70 @@
+//! A back end gives a client its nodes, its clock and its random numbers. The client does not know which back end it has.
+
+use std::fmt;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::{Node, NodeEvents};
+use crate::clock::Clock;
+use crate::config::client::ClientConfig;
+use crate::entropy::Entropy;
+use crate::error::ConnectError;
+use crate::protocol::fencing::token::FencingToken;
+use crate::protocol::restart_check::{RestartCheck, Voters};
+use crate::protocol::settings::LockConfig;
+use crate::protocol::wire::Key;
+use crate::thread::BackgroundThread;
+
+pub(crate) trait Backend: fmt::Debug + Send + Sync + RefUnwindSafe {
+    /// Checks the settings that depend on the nodes, and starts the nodes of a new client.
+    fn start(&self, settings: &ClientConfig, events: Arc<dyn NodeEvents>) -> Result<Started, ConnectError>;
+}
+
+pub(crate) struct Started {
+    pub(crate) environment: Environment,
+    pub(crate) config: LockConfig,
+    /// The name from the settings, or else the default of the back end.
+    pub(crate) holder: String,
+    /// What `connect` waits for.
+    pub(crate) ready: BoxFuture<'static, Result<(), ConnectError>>,
+}
+
+pub(crate) struct Environment {
+    pub(crate) nodes: Box<[Arc<dyn Node>]>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+    /// The time from which each node can vote for plain locks. Empty if they always can.
+    pub(crate) voters: Arc<watch::Sender<Voters>>,
+    /// Runs all tasks of the client.
+    pub(crate) runtime: Handle,
+    /// The thread of `runtime`, if the client has its [own](crate::RedlockBuilder::own_thread).
+    pub(crate) own_thread: Option<Arc<BackgroundThread>>,
+    pub(crate) hold_observer: Option<Arc<dyn HoldObserver>>,
+}
+
+/// Is told when a hold begins and ends. `id` identifies the hold among those of all clients.
+pub(crate) trait HoldObserver: Send + Sync {
+    fn hold_begins(&self, id: usize, key: &Key, config: &LockConfig, token: Option<FencingToken>);
+
+    /// Can be called several times for one hold.
+    fn hold_ends(&self, id: usize, is_lost: bool);
+}
+
+/// Creates the state of all nodes before the first connect. `trusted` says for each node whether it keeps its data.
+pub(super) fn voters(
+    settings: &ClientConfig,
+    config: &LockConfig,
+    trusted: impl Iterator<Item = bool>,
+) -> Arc<watch::Sender<Voters>> {
+    let check =
+        |trusted| RestartCheck::new(settings.restart_protection, config.max_ttl, config.drift, trusted);
+    Arc::new(watch::Sender::new(Voters::new(settings.restart_protection, trusted.map(check))))
+}
+
+pub(crate) fn current_runtime() -> Result<Handle, ConnectError> {
+    Handle::try_current().map_err(|_| ConnectError::NoRuntime)
+}

@@ -1,0 +1,133 @@
+//! The back end for the servers that the settings name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use super::address::target::Target;
+use super::first_connections::FirstConnections;
+use super::state::ConnectionState;
+use super::timeouts::Timeouts;
+use super::{NodeContext, RedisNode};
+use crate::clock::SystemClock;
+use crate::config::client::ClientConfig;
+use crate::config::node::check_connect_timeout;
+use crate::entropy::SystemEntropy;
+use crate::error::ConnectError;
+use crate::node::NodeEvents;
+use crate::node::backend::{Backend, Environment, Started, current_runtime, voters};
+use crate::protocol::settings::check_signature;
+use crate::protocol::wire::Waiter;
+use crate::thread::BackgroundThread;
+
+#[derive(Debug)]
+pub(crate) struct Servers;
+
+impl Backend for Servers {
+    fn start(&self, settings: &ClientConfig, events: Arc<dyn NodeEvents>) -> Result<Started, ConnectError> {
+        let holder = settings.holder.clone().unwrap_or_else(default_holder);
+        check_signature(&holder, None)?;
+        let configs = settings.nodes.iter().cloned();
+        let configs: Vec<_> =
+            configs.map(|config| config.with_client_files(&settings.password_files)).collect();
+        let targets = Target::all(&configs).map_err(|error| match settings.nodes_variable {
+            Some(variable) if error.field() == "nodes" => error.in_variable(variable),
+            _ => error,
+        })?;
+        let names: Arc<[Arc<str>]> = targets.iter().map(|target| target.name().into()).collect();
+        let config = settings.options.check(&names)?;
+        if let Some(timeout) = settings.connect_timeout {
+            check_connect_timeout(timeout, format_args!(""))?;
+        }
+        let timeouts = Timeouts::new(settings.connect_timeout, config.node_timeout, config.quorum_timeout);
+        warn_of_nodes(&targets);
+        let voters = voters(settings, &config, targets.iter().map(Target::appendfsync_always));
+        // A little longer than the slowest node, so that the reason of its failure is known.
+        let slowest = |limit: fn(Timeouts) -> Duration| {
+            let limits = targets.iter().map(|target| limit(timeouts.at(target)));
+            limits.max().unwrap_or_default() + timeouts.node
+        };
+        let (patience, max_wait) = (slowest(|timeouts| timeouts.connect), slowest(Timeouts::max_attempt));
+        let (clock, entropy) = (Arc::new(SystemClock), Arc::new(SystemEntropy));
+        let client = NodeContext {
+            waiter: Waiter(format!("{}#wake:{}", settings.namespace, Uuid::new_v4().simple()).into()),
+            node_events: events,
+            namespace: settings.namespace.as_str().into(),
+            clock: clock.clone(),
+            identities: Arc::default(),
+            connections: Arc::new(vec![None; targets.len()].into_boxed_slice().into()),
+            allows_eviction: settings.allows_eviction,
+            has_one_node: targets.len() == 1,
+            is_read_only: settings.is_read_only,
+            voters: voters.clone(),
+        };
+        let own_thread = settings.has_own_thread.then(|| Arc::new(BackgroundThread::start()));
+        let runtime =
+            own_thread.as_ref().map_or_else(current_runtime, |thread| Ok(thread.runtime.clone()))?;
+        let start = |(index, target): (usize, Target)| {
+            let timeouts = timeouts.at(&target);
+            RedisNode::start(&runtime, target, timeouts, index, client.clone())
+        };
+        let (nodes, states): (Vec<_>, Vec<_>) = targets.into_iter().enumerate().map(start).unzip();
+        if let Some(thread) = own_thread.clone() {
+            runtime.spawn(keep_until_nodes_end(thread, states.clone()));
+        }
+        let first = FirstConnections {
+            states,
+            names,
+            patience,
+            max_wait,
+            grace: timeouts.node,
+            voters: voters.clone(),
+        };
+        let environment = Environment {
+            nodes: nodes.into(),
+            clock,
+            entropy,
+            voters,
+            runtime,
+            own_thread,
+            hold_observer: None,
+        };
+        Ok(Started { environment, config, holder, ready: Box::pin(first.majority()) })
+    }
+}
+
+/// The task of a node outlives its client while it repeats releases, so the thread must do so, too.
+async fn keep_until_nodes_end(thread: Arc<BackgroundThread>, states: Vec<watch::Receiver<ConnectionState>>) {
+    for mut state in states {
+        while state.changed().await.is_ok() {}
+    }
+    drop(thread);
+}
+
+fn warn_of_nodes(targets: &[Target]) {
+    let nodes = targets.len();
+    if nodes.is_multiple_of(2) {
+        warn!(nodes, "even number of nodes: with one node less, just as many nodes could fail");
+    }
+    #[cfg(feature = "tls")]
+    if let plain @ [_, ..] = &*Target::nodes_missing_tls(targets) {
+        warn!(
+            nodes = plain.join(", "),
+            "no TLS for these nodes, although other nodes use it: write rediss:// in all addresses"
+        );
+    }
+    if targets.iter().all(Target::hides_password_file) {
+        warn!(
+            "password_file has no effect, because each node has its own password, for example in its address"
+        );
+    }
+}
+
+/// Host name and process id: shown by `inspect` and in errors.
+fn default_holder() -> String {
+    #[cfg(unix)]
+    let host = rustix::system::uname().nodename().to_string_lossy().replace(':', "-");
+    #[cfg(not(unix))]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_default().replace(':', "-");
+    let host: String = host.chars().take(100).collect();
+    format!("{host}/{}", std::process::id())
+}
