@@ -1,4 +1,4 @@
-//! A helper to lock a `std::sync::Mutex`.
+//! Helpers to lock a `std::sync::Mutex`, and to clean up after a future that is dropped.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -6,4 +6,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// statement, and distributed locks must still be released after a panic.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Calls a function when it is dropped, unless it is [cancelled](OnDrop::cancel).
+pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> OnDrop<F> {
+    pub(crate) fn new(clean_up: F) -> Self {
+        OnDrop(Some(clean_up))
+    }
+
+    pub(crate) fn cancel(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(|clean_up| clean_up());
+    }
 }

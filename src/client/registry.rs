@@ -84,7 +84,7 @@ impl<C: Registered> Registry<C> {
                 NodeRecovery::new(context, namespace, config, after_data_loss)
             })
             .clone();
-        // Not under the lock, because a node may answer from within `submit`.
+        // Not under the lock, because an answer may arrive at once.
         if is_new {
             recovery.ask_all_nodes();
         }

@@ -148,7 +148,7 @@ impl<T> Renewals<T> {
             match self.due(clock.now()) {
                 Ok(due) => {
                     due.iter().for_each(&wake);
-                    // Another thread may be processing an entry. Let it finish.
+                    // The tasks of the nodes must send the commands.
                     tokio::task::yield_now().await;
                 }
                 Err(next) => tokio::select! {

@@ -11,22 +11,28 @@ use crate::protocol::time::Ttl;
 use crate::protocol::wire::{Answer, Command, Key, NodeAnswer, NodeIndex, Refusal, Unknown, Value};
 
 pub(crate) mod backend;
+mod deliveries;
 pub(crate) mod memory;
 pub(crate) mod read_only;
 pub(crate) mod redis;
+
+pub(crate) use self::deliveries::Deliveries;
 
 /// One node.
 ///
 /// Commands take effect in the order in which they were submitted. There is one exception: commands for other locks
 /// can overtake a release.
+///
+/// No method calls a [`Listener`], a [`Watcher`] or [`NodeEvents`], so a claim can use a node while its state is locked.
 pub(crate) trait Node: Send + Sync + 'static {
-    /// Submits a command. Never blocks and never fails: errors are passed to `reply` as [`Answer::Unknown`]. The
-    /// answer may arrive before this returns.
-    fn submit(&self, command: Command, reply: ReplySender);
+    /// Submits a command. Never blocks and never fails: errors are passed to `reply` as [`Answer::Unknown`].
+    fn submit(&self, command: Command, reply: ReplySender) -> Deliveries;
 
     /// Registers a watcher for a key that has this `value`. The node calls the watcher soon after another client may
     /// have changed the key. Nodes that cannot detect changes never call it. Never blocks.
-    fn watch(&self, _key: &Key, _value: &Value, _watcher: Weak<dyn Watcher>) {}
+    fn watch(&self, _key: &Key, _value: &Value, _watcher: Weak<dyn Watcher>) -> Deliveries {
+        Deliveries::default()
+    }
 
     /// Removes the watcher.
     fn unwatch(&self, _key: &Key, _watcher: &Weak<dyn Watcher>) {}
@@ -181,8 +187,7 @@ pub(crate) trait NodeEvents: Send + Sync + 'static {
 
 /// Receives the answers to the commands of a round.
 pub(crate) trait Listener: Send + Sync + 'static {
-    /// Receives the answer of a node. Called once for each command, from any thread, and sometimes from within
-    /// [`Node::submit`].
+    /// Receives the answer of a node. Called once for each command, from any thread.
     fn receive(self: Arc<Self>, round: RoundId, node: NodeIndex, answer: NodeAnswer);
 }
 

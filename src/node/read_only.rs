@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ConnectedFuture, FactsFuture, Node, ReplySender, ScanFuture};
+use super::{ConnectedFuture, Deliveries, FactsFuture, Node, ReplySender, ScanFuture};
 use crate::protocol::wire::{Answer, Command, Key, Refusal, Unknown};
 
 /// Refuses all commands that could change the data of the node.
 pub(crate) struct ReadOnlyNode(pub(crate) Arc<dyn Node>);
 
 impl Node for ReadOnlyNode {
-    fn submit(&self, command: Command, reply: ReplySender) {
+    fn submit(&self, command: Command, reply: ReplySender) -> Deliveries {
         match command {
             // The client holds no lock, so an extension or a release finds no key. They only test whether the scripts run.
             Command::Inspect { .. }
             | Command::Follow { .. }
             | Command::Extend { restore_missing: false, .. }
             | Command::Release { .. } => self.0.submit(command, reply),
-            _ => reply.answer(Answer::Unknown(Unknown::Refused(Refusal::ReadOnlyClient))),
+            _ => Deliveries::of(|| reply.answer(Answer::Unknown(Unknown::Refused(Refusal::ReadOnlyClient)))),
         }
     }
 

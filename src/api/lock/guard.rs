@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::future::Future;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::api::lock::handle::LockHandle;
@@ -73,7 +72,7 @@ impl Guard {
 
     /// Work that a loss cancels counts as `run`, also if it has only a handle.
     pub(super) fn owner(&self) -> Owner {
-        if self.handle.first.cancels_work.load(Ordering::Acquire) { Owner::Run } else { self.owner }
+        if self.handle.first.cancels_work() { Owner::Run } else { self.owner }
     }
 
     /// The name of the key in Redis: namespace, colon, resource. Bytes that are not UTF-8 are replaced. For a

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{select_all, try_join_all};
@@ -80,9 +79,8 @@ impl LockHandle {
     /// The time until the lock expires, if it is not renewed. Zero if it is no longer valid. Does not ask the nodes.
     pub fn remaining(&self) -> Duration {
         let remaining = |lock: &Arc<ActiveClaim>| match self.valid_until {
-            ValidUntil::Expiry if !lock.is_revoked() => lock.valid_until().since(lock.now()),
-            ValidUntil::Loss if !lock.has_ended() => lock.lost_at().since(lock.now()),
-            ValidUntil::Expiry | ValidUntil::Loss => Duration::ZERO,
+            ValidUntil::Expiry => lock.remaining(),
+            ValidUntil::Loss => lock.remaining_until_lost(),
         };
         self.locks().map(remaining).min().unwrap_or_default()
     }
@@ -143,7 +141,7 @@ impl LockHandle {
 
     /// Cancels `work` and returns `None` if the lock is lost first. It takes a closure, because a captured future would be stored twice.
     pub(super) async fn until_lost<F: Future>(&self, work: impl FnOnce() -> F) -> Option<F::Output> {
-        self.first.cancels_work.store(true, Ordering::Release);
+        self.first.cancel_work_on_loss();
         tokio::select! {
             // After a pause of the process, both can be ready.
             biased;

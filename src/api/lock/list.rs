@@ -216,14 +216,14 @@ mod tests {
     use super::*;
     use crate::client::claim::ActiveClaims;
     use crate::node::backend::{Backend, Environment, Started};
-    use crate::node::{Node, ReplySender, ScanFuture};
+    use crate::node::{Deliveries, Node, ReplySender, ScanFuture};
     use crate::testing::MemoryNodes;
 
     struct EndlessScan;
 
     impl Node for EndlessScan {
-        fn submit(&self, _: Command, reply: ReplySender) {
-            reply.answer(Answer::Seen(None));
+        fn submit(&self, _: Command, reply: ReplySender) -> Deliveries {
+            Deliveries::of(|| reply.answer(Answer::Seen(None)))
         }
 
         fn scan(&self, _: &Key, _: usize) -> ScanFuture {

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use crate::client::cause::Cause;
-use crate::client::claim::{ActiveClaim, ActiveClaimState};
+use crate::client::claim::{ActiveClaim, State};
 use crate::protocol::event::{AcquireFailure, Action, FailureReason, Notice};
 use crate::protocol::time::Instant;
-use crate::sync::lock;
 
 impl ActiveClaim {
     /// Must be called after each event until the lock is acquired, and before the turn passes to the next caller.
-    pub(super) fn share_cause(&self, state: &ActiveClaimState, actions: &[Action], now: Instant) {
+    pub(super) fn share_cause(&self, state: &mut State, actions: &[Action], now: Instant) {
         let Some(position) = &state.position else { return };
         let notice = actions.iter().find_map(|action| match action {
             Action::Tell(notice) => Some(notice),
@@ -32,7 +31,7 @@ impl ActiveClaim {
                     }
                     own
                 };
-                lock(&self.results).acquired = Some(Err(cause));
+                state.results.acquired = Some(Err(cause));
             }
             _ => {
                 if let Some(failure) = state.claim.last_failure() {

@@ -1,27 +1,25 @@
-//! A lock that is requested or held. An [`ActiveClaim`] connects one `Claim` with its environment. Everything that happens to a lock
-//! goes through [`ActiveClaim::handle`]:
+//! A lock that is requested or held. An [`ActiveClaim`] connects one `Claim` with its environment. Everything that happens to it is one
+//! [`update`](ActiveClaim::update):
 //!
-//! 1. An event arrives: a call or a drop (`calls.rs`), a timer, or the answer of a node.
-//! 2. `process_event` passes it to the claim, which returns actions.
-//! 3. `send` passes commands to the nodes. `Listener::receive` gets each answer, and calls `handle` again.
-//! 4. `publish` updates what other threads read: the validity, and the time of the next timer.
-//! 5. `Results::record` stores results, and the caller that waits for them is woken.
+//! 1. **Lock** the state. It has one mutex.
+//! 2. **Step.** An event goes to the claim, which returns actions. The event is a call or a drop (`calls.rs`), a timer, or the answer of a node.
+//! 3. **Submit** the commands. The lock keeps them in the order of the actions, so a release follows its `SET`.
+//! 4. **Publish** the results, the validity and the time of the next timer.
+//! 5. **Unlock,** and then run the effects (`effects.rs`): all that can call user code, or lock a claim.
 
 mod calls;
 mod causes;
-mod event_queue;
-mod log;
+mod effects;
 mod results;
 mod watching;
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError, Weak};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use self::event_queue::EventQueue;
 use self::results::{LogMessage, Results};
 use self::watching::Watching;
 use crate::client::context::ClientContext;
@@ -29,9 +27,9 @@ use crate::client::queue::QueuePosition;
 use crate::client::recovery::NodeRecovery;
 use crate::client::registry::{Registered, Registry};
 use crate::monitoring::HoldTimer;
-use crate::node::{Listener, ReplySender, Watcher};
+use crate::node::{Deliveries, Listener, ReplySender, Watcher};
 use crate::protocol::claim::{Claim, WakeTime};
-use crate::protocol::event::{Action, Event, Loss, Notice, Phase};
+use crate::protocol::event::{Action, Event, Notice, Phase};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
 use crate::protocol::round::RoundId;
@@ -74,29 +72,18 @@ pub(crate) struct ActiveClaim {
     number: u64,
     /// The number of reconnects of all nodes when the claim was created.
     reconnects: u64,
-    queued_events: EventQueue,
-    state: Mutex<ActiveClaimState>,
-    /// Copies of the claim's state that can be read without locking `state`. Only written while `state` is locked.
-    /// The times are in nanoseconds. `valid_until` and `lost_at` are 0 if the lock is not held.
+    state: Mutex<State>,
+    /// Copies of the state in nanoseconds, so that a holder that polls them does not block the tasks of the nodes. 0 if the time is over.
+    /// Only written while `state` is locked.
     valid_until: AtomicU64,
     lost_at: AtomicU64,
-    wake_at: AtomicU64,
-    /// The lock was lost or released, or the claim was abandoned.
-    ended: AtomicBool,
-    /// See [`revoke`](Self::revoke).
-    revoked: AtomicBool,
-    /// A loss cancels work under this lock. Requests of that work can outlive it, so the drop of the guard does not show that the holder
-    /// has stopped.
-    pub(crate) cancels_work: AtomicBool,
     /// Set when the caller gets the lock.
     held: OnceLock<HoldTimer>,
-    /// The gate of a writer. It is released when the hold ends, even if the holder hangs.
-    gate: OnceLock<Arc<ActiveClaim>>,
-    results: Mutex<Results>,
-    results_changed: Notify,
+    /// Notified when a caller that waits must read the state again.
+    changed: Notify,
 }
 
-struct ActiveClaimState {
+struct State {
     claim: Claim,
     /// The position in the local queue. The turn passes to the next caller when the lock is released or lost. The
     /// position is dropped when the nodes have answered the release.
@@ -105,6 +92,14 @@ struct ActiveClaimState {
     is_on_wait_lists: bool,
     /// The caller has released the lock, or left it to expire.
     release_requested: bool,
+    /// See [`revoke`](ActiveClaim::revoke).
+    is_revoked: bool,
+    /// See [`cancel_work_on_loss`](ActiveClaim::cancel_work_on_loss).
+    cancels_work: bool,
+    /// The gate of a writer. It is released when the hold ends, even if the holder hangs.
+    gate: Option<Arc<ActiveClaim>>,
+    /// The number of commands without an answer.
+    unanswered: usize,
     /// When the renewal task wakes this claim. If `None`, the caller's future wakes it.
     next_wake_at: Option<WakeTime>,
     /// The claim is counted as one that is being extended.
@@ -114,7 +109,20 @@ struct ActiveClaimState {
     stall: Duration,
     /// How long the keys stay after the release, because of `hold_at_least`.
     linger: Ttl,
+    results: Results,
+    /// Empty while the state is unlocked.
+    effects: Effects,
+}
+
+#[derive(Default)]
+struct Effects {
+    wakes_callers: bool,
+    /// The hold is over, or must be ended again because its caller relies on that.
+    ends_hold: bool,
+    /// Its drop can notify another client.
+    position: Option<QueuePosition>,
     to_log: Vec<LogMessage>,
+    deliveries: Deliveries,
 }
 
 impl ActiveClaim {
@@ -136,120 +144,77 @@ impl ActiveClaim {
             recovery,
             number,
             reconnects,
-            queued_events: EventQueue::default(),
             valid_until: AtomicU64::new(0),
             lost_at: AtomicU64::new(0),
-            wake_at: AtomicU64::new(0),
-            ended: AtomicBool::new(false),
-            revoked: AtomicBool::new(false),
-            cancels_work: AtomicBool::new(false),
-            state: Mutex::new(ActiveClaimState {
+            state: Mutex::new(State {
                 claim,
                 position: Some(position),
                 is_on_wait_lists: false,
                 release_requested: false,
+                is_revoked: false,
+                cancels_work: false,
+                gate: None,
+                unanswered: 0,
                 next_wake_at: None,
                 is_extending: false,
                 watching: Watching::No,
                 stall: Duration::ZERO,
                 linger: Ttl::ZERO,
-                to_log: Vec::new(),
+                results: Results::default(),
+                effects: Effects::default(),
             }),
             held: OnceLock::new(),
-            gate: OnceLock::new(),
-            results: Mutex::default(),
-            results_changed: Notify::new(),
+            changed: Notify::new(),
         })
     }
 
-    /// Processes an event. If another thread, or an outer call on this thread, is already processing the claim, it
-    /// processes this event, too. So a node can answer from within `submit`, and commands are sent in the order of
-    /// the claim's actions.
     pub(crate) fn handle(self: &Arc<Self>, event: Event) {
-        if let Some(mut state) = self.try_lock_state() {
-            self.process_queue(&mut state);
-            self.process_event(&mut state, event);
-            self.unlock_and_log(state);
-        } else {
-            self.queued_events.push(event);
-        }
-        self.process_queued_events();
+        self.update(|state| self.step(state, event));
     }
 
-    /// Processes events until none is left. Checks again after each unlock, because another thread can add an event
-    /// just before the unlock.
-    fn process_queued_events(self: &Arc<Self>) {
-        while self.queued_events.has_events() {
-            let Some(mut state) = self.try_lock_state() else { return };
-            self.process_queue(&mut state);
-            self.unlock_and_log(state);
-        }
+    /// Changes the state under its lock, and then runs the effects.
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = lock(&self.state);
+        let changed = change(&mut state);
+        let effects = std::mem::take(&mut state.effects);
+        drop(state);
+        self.run(effects);
+        changed
     }
 
-    /// Locks the state if it is free.
-    fn try_lock_state(&self) -> Option<MutexGuard<'_, ActiveClaimState>> {
-        match self.state.try_lock() {
-            Ok(state) => Some(state),
-            Err(TryLockError::Poisoned(state)) => Some(state.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        }
-    }
-
-    fn process_queue(self: &Arc<Self>, state: &mut ActiveClaimState) {
-        while let Some(event) = self.queued_events.next() {
-            self.process_event(state, event);
-        }
-    }
-
-    /// Waits for the state and calls `read`. Then processes events that arrived in the meantime.
-    fn with_state<T>(self: &Arc<Self>, read: impl FnOnce(&mut ActiveClaimState) -> T) -> T {
-        let seen = read(&mut lock(&self.state));
-        self.process_queued_events();
-        seen
-    }
-
-    fn process_event(self: &Arc<Self>, state: &mut ActiveClaimState, event: Event) {
-        let (now, phase) = (self.now(), state.claim.phase());
-        let mut actions = take_action_buffer();
-        state.claim.handle(now, event, &mut || self.context.entropy.draw(), &mut actions);
-        // Shorten the validity before sending: after a release is sent, another client can acquire the lock.
-        let valid_until = state.claim.valid_until().map_or(0, Instant::as_nanos);
-        if valid_until < self.valid_until.load(Ordering::Relaxed) {
-            self.publish_validity(&state.claim);
-        }
+    fn step(self: &Arc<Self>, state: &mut State, event: Event) {
+        // The clock is read under the lock: see `time_until`.
+        let (now, claim) = (self.now(), &mut state.claim);
+        let (phase, wake_at, valid_until) = (claim.phase(), claim.wake_at(), claim.valid_until());
+        let mut actions = ACTION_BUFFER.try_with(Cell::take).unwrap_or_default();
+        claim.handle(now, event, &mut || self.context.entropy.draw(), &mut actions);
+        // Before sending: after a release is sent, another client can acquire the lock.
+        self.publish_validity(state);
         for action in actions.extract_if(.., |action| matches!(action, Action::Send { .. })) {
             let Action::Send { node, round, command } = action else { continue };
             self.send(state, node, round, command);
         }
-        // Before `publish`, which can drop `position`, and overwrites the former times.
         match phase {
             Phase::Claiming => self.share_cause(state, &actions, now),
-            Phase::Held => self.measure_stall(state, now),
+            Phase::Held if state.claim.valid_until() > valid_until => state.stall = Duration::ZERO,
+            Phase::Held => state.stall = state.stall.max(now.since(wake_at)),
             Phase::Lost | Phase::Over => {}
         }
-        if let (Some(others_wait), Some(position)) = (others_wait(&actions), &state.position) {
-            position.record_waiters(others_wait);
-            self.notify_after_linger(state.linger);
-        }
-        // Extend the validity before waking callers, so that they see it.
-        let mut wake = self.publish(state, now);
         for action in actions.drain(..) {
             let Action::Tell(notice) = action else { unreachable!("sent before") };
-            wake |= lock(&self.results).record(notice, &mut state.to_log);
+            if let (Notice::Released { others_wait, .. }, Some(position)) = (&notice, &state.position) {
+                position.record_waiters(*others_wait);
+                self.notify_after_linger(state.linger);
+            }
+            state.effects.wakes_callers |= state.results.record(notice, &mut state.effects.to_log);
         }
-        return_action_buffer(actions);
-        if wake {
-            self.results_changed.notify_waiters();
-        }
+        let _ = ACTION_BUFFER.try_with(|buffer| buffer.set(actions));
+        let has_ended = phase < Phase::Lost && state.claim.phase() >= Phase::Lost;
+        state.effects.wakes_callers |= has_ended || state.claim.wake_at() < wake_at;
+        self.publish(state, now);
     }
 
-    fn send(
-        self: &Arc<Self>,
-        state: &mut ActiveClaimState,
-        node: NodeIndex,
-        round: RoundId,
-        command: Command,
-    ) {
+    fn send(self: &Arc<Self>, state: &mut State, node: NodeIndex, round: RoundId, command: Command) {
         if matches!(command, Command::JoinWaitList { .. })
             && !std::mem::replace(&mut state.is_on_wait_lists, true)
         {
@@ -259,7 +224,9 @@ impl ActiveClaim {
         if let Command::Release { linger, .. } = command {
             state.linger = linger;
         }
-        self.context.nodes[node].submit(command, ReplySender::new(self.clone(), round, node));
+        state.unanswered += 1;
+        let reply = ReplySender::new(self.clone(), round, node);
+        state.effects.deliveries.append(self.context.nodes[node].submit(command, reply));
         if is_observed {
             self.wake_observers();
         }
@@ -270,13 +237,9 @@ impl ActiveClaim {
         self.claims.observers.wake(&self.key);
     }
 
-    /// Updates what other threads see of the claim's state. Returns `true` if waiting callers must check again.
-    fn publish(self: &Arc<Self>, state: &mut ActiveClaimState, now: Instant) -> bool {
-        let (phase, wake_at) = (state.claim.phase(), state.claim.wake_at());
-        let valid_until = state.claim.valid_until();
-        self.publish_validity(&state.claim);
-        let before = self.wake_at.load(Ordering::Relaxed);
-        self.wake_at.store(wake_at.as_nanos(), Ordering::Release);
+    /// Tells the local queue, the nodes and the renewal task what they must know of the state.
+    fn publish(self: &Arc<Self>, state: &mut State, now: Instant) {
+        let (phase, valid_until) = (state.claim.phase(), state.claim.valid_until());
         if phase > Phase::Claiming && std::mem::take(&mut state.is_on_wait_lists) {
             lock(&self.claims.waiting).remove(&self.key);
         }
@@ -288,15 +251,14 @@ impl ActiveClaim {
             position.end_series();
         }
         if phase == Phase::Over || has_expired {
-            state.pass_turn(has_expired || wake_at == Instant::NEVER);
+            state.position.iter_mut().for_each(QueuePosition::pass_turn);
+            // The position stays until the release is answered.
+            if state.position.is_some() && (has_expired || state.claim.wake_at() == Instant::NEVER) {
+                state.effects.position = state.position.take();
+            }
         }
         let watcher = || -> Weak<dyn Watcher> { Arc::<ActiveClaim>::downgrade(self) };
-        let starts_watching =
-            state.watching.update(&state.claim, &self.key, now, &self.context.nodes, watcher);
-        // A competitor has rolled its key back by now. With a bare majority of the keys, one restart would end the lock.
-        if starts_watching && state.claim.was_denied_a_vote() {
-            self.queued_events.push(Event::Reconnected);
-        }
+        let started = state.watching.update(&state.claim, &self.key, now, &self.context.nodes, watcher);
         let is_extending = state.claim.is_extending();
         match (std::mem::replace(&mut state.is_extending, is_extending), is_extending) {
             (false, true) => self.claims.held.extension_begins(),
@@ -307,48 +269,73 @@ impl ActiveClaim {
             state.next_wake_at = (phase != Phase::Over).then_some(state.watching.due(&state.claim));
             self.claims.held.reschedule((self.number, self), Some(next_wake_at), state.next_wake_at, now);
         }
-        let just_ended = phase >= Phase::Lost && !self.ended.load(Ordering::Relaxed);
-        if just_ended {
-            self.ended.store(true, Ordering::Release);
+        if let Some(deliveries) = started {
+            state.effects.deliveries.append(deliveries);
+            // A competitor has rolled its key back by now. With a bare majority of the keys, one restart would end the lock.
+            if state.claim.was_denied_a_vote() {
+                self.step(state, Event::Reconnected);
+            }
         }
-        just_ended || wake_at.as_nanos() < before
     }
 
-    fn publish_validity(&self, claim: &Claim) {
-        self.lost_at.store(claim.lost_at().map_or(0, Instant::as_nanos), Ordering::Release);
-        self.valid_until.store(claim.valid_until().map_or(0, Instant::as_nanos), Ordering::Release);
+    fn publish_validity(&self, State { claim, is_revoked, .. }: &State) {
+        let lost_at = claim.lost_at().filter(|_| claim.phase() == Phase::Held);
+        self.lost_at.store(lost_at.map_or(0, Instant::as_nanos), Ordering::Release);
+        let valid_until = claim.valid_until().filter(|_| !is_revoked);
+        self.valid_until.store(valid_until.map_or(0, Instant::as_nanos), Ordering::Release);
     }
 
-    pub(crate) fn is_revoked(&self) -> bool {
-        self.revoked.load(Ordering::Acquire)
+    /// The time until the validity ends.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.time_until(&self.valid_until)
+    }
+
+    /// The time until the loss is reported, unless the lock is renewed first.
+    pub(crate) fn remaining_until_lost(&self) -> Duration {
+        self.time_until(&self.lost_at)
+    }
+
+    /// Returns whether [`lost`](Self::lost) would complete now.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.remaining_until_lost().is_zero()
+    }
+
+    /// Zero is final. Another thread may be processing a renewal that came just in time, so it is confirmed under the lock. Each later
+    /// step then reads a later time, and accepts no renewal.
+    fn time_until(&self, end: &AtomicU64) -> Duration {
+        let left = || Instant::from_nanos(end.load(Ordering::Acquire)).since(self.now());
+        Some(left()).filter(|left| !left.is_zero()).unwrap_or_else(|| {
+            let _state = lock(&self.state);
+            left()
+        })
     }
 
     /// Measures from now on how long the caller holds the lock.
-    pub(crate) fn begin_hold(self: &Arc<Self>, group: &Arc<str>) {
+    pub(crate) fn begin_hold(&self, group: &Arc<str>) {
         if !self.is_gate() {
             let _ = self.held.set(HoldTimer::begin(&self.key, group));
         }
-        if let Some(host) = &self.context.hold_observer {
-            let token = self.fencing_token();
-            host.hold_begins(self.address(), &self.key, &self.config, token);
+        if let Some(observer) = &self.context.hold_observer {
+            observer.hold_begins(self.address(), &self.key, &self.config, self.fencing_token());
         }
     }
 
-    /// Ends the measurement, and releases the gate. Returns `true` if this is the first loss of a held lock.
-    fn end_hold(&self, loss: Option<Loss>) -> bool {
-        self.gate.get().into_iter().for_each(Self::request_release);
-        if let Some(host) = &self.context.hold_observer {
-            host.hold_ends(self.address(), loss.is_some() || self.is_revoked());
-        }
-        self.held.get().is_some_and(|held| held.end(loss))
-    }
-
+    /// Releases the gate when the hold ends.
     pub(crate) fn keep_gate(self: &Arc<Self>, gate: Arc<ActiveClaim>) {
-        // With the state locked, a loss on another thread either finds the gate, or has already happened.
-        let (gate, has_ended) = self.with_state(|_| (self.gate.get_or_init(|| gate), self.has_ended()));
-        if has_ended {
-            gate.request_release();
-        }
+        self.update(|state| {
+            state.gate = Some(gate);
+            state.effects.ends_hold |= state.claim.phase() >= Phase::Lost;
+        });
+    }
+
+    /// Records that a loss cancels work under this lock. Requests of that work can outlive it, so the drop of the guard does not show
+    /// that the holder has stopped.
+    pub(crate) fn cancel_work_on_loss(&self) {
+        lock(&self.state).cancels_work = true;
+    }
+
+    pub(crate) fn cancels_work(&self) -> bool {
+        lock(&self.state).cancels_work
     }
 
     pub(crate) fn is_gate(&self) -> bool {
@@ -368,79 +355,28 @@ impl ActiveClaim {
         self.context.clock.now()
     }
 
-    /// The end of the validity. Zero if the lock is not held.
-    pub(crate) fn valid_until(&self) -> Instant {
-        Instant::from_nanos(self.valid_until.load(Ordering::Acquire))
-    }
-
-    /// When the claim needs the next [`Event::Tick`].
-    fn wake_at(&self) -> Instant {
-        Instant::from_nanos(self.wake_at.load(Ordering::Acquire))
-    }
-
-    pub(crate) fn has_ended(&self) -> bool {
-        self.ended.load(Ordering::Acquire) || self.is_revoked()
-    }
-
-    /// When the loss is reported, unless the lock is renewed first.
-    pub(crate) fn lost_at(&self) -> Instant {
-        Instant::from_nanos(self.lost_at.load(Ordering::Acquire))
-    }
-
-    /// Returns whether [`lost`](Self::lost) would complete now.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.has_ended() || self.now() >= self.lost_at()
-    }
-
     /// Returns the fencing token. `None` for plain locks.
-    pub(crate) fn fencing_token(self: &Arc<Self>) -> Option<FencingToken> {
-        self.with_state(|state| state.claim.fencing_token())
+    pub(crate) fn fencing_token(&self) -> Option<FencingToken> {
+        lock(&self.state).claim.fencing_token()
     }
 
     /// Returns the value that is stored in the lock's keys.
-    pub(crate) fn value(self: &Arc<Self>) -> Option<Value> {
-        self.with_state(|state| state.claim.value().cloned())
+    pub(crate) fn value(&self) -> Option<Value> {
+        lock(&self.state).claim.value().cloned()
     }
 
-    pub(crate) fn acquire_report(self: &Arc<Self>) -> Option<Report> {
-        self.with_state(|state| state.claim.acquire_report())
+    pub(crate) fn acquire_report(&self) -> Option<Report> {
+        lock(&self.state).claim.acquire_report()
     }
 
-    pub(crate) fn last_report(self: &Arc<Self>) -> Option<Report> {
-        self.with_state(|state| state.claim.last_report())
+    pub(crate) fn last_report(&self) -> Option<Report> {
+        lock(&self.state).claim.last_report()
     }
-}
-
-/// Returns whether other clients wait for the lock, if the actions report a release.
-fn others_wait(actions: &[Action]) -> Option<bool> {
-    actions.iter().find_map(|action| match action {
-        Action::Tell(Notice::Released { others_wait, .. }) => Some(*others_wait),
-        _ => None,
-    })
 }
 
 thread_local! {
-    /// A buffer for actions, shared by all claims on a thread. It is only used while an event is processed.
+    /// Saves an allocation in each step. It is missing while the thread is ending.
     static ACTION_BUFFER: Cell<Vec<Action>> = const { Cell::new(Vec::new()) };
-}
-
-/// Takes the shared buffer. Returns a new one if an outer call is using it, or if the thread is ending.
-fn take_action_buffer() -> Vec<Action> {
-    ACTION_BUFFER.try_with(Cell::take).unwrap_or_default()
-}
-
-fn return_action_buffer(actions: Vec<Action>) {
-    let _ = ACTION_BUFFER.try_with(|buffer| buffer.set(actions));
-}
-
-impl ActiveClaimState {
-    /// Lets the next local caller request the lock. `is_answered` means that no answer to a release is missing.
-    fn pass_turn(&mut self, is_answered: bool) {
-        match &mut self.position {
-            Some(position) if !is_answered => position.pass_turn(),
-            position => *position = None,
-        }
-    }
 }
 
 impl Registered for ActiveClaim {
@@ -465,6 +401,10 @@ impl Listener for ActiveClaim {
             Some(recovery) => recovery.receive_vote(node, answer),
             None => answer,
         };
-        self.handle(Event::Answer { round, node, answer });
+        self.update(|state| {
+            state.unanswered -= 1;
+            state.effects.wakes_callers |= state.unanswered == 0 && state.claim.phase() == Phase::Over;
+            self.step(state, Event::Answer { round, node, answer });
+        });
     }
 }

@@ -1,11 +1,8 @@
 //! What a claim has told its callers: results that they wait for, and messages for the log.
 
-use std::sync::Mutex;
-
 use crate::client::cause::Cause;
 use crate::protocol::event::{ExtensionFailure, Loss, Notice, ReleaseOutcome, Ticket};
 use crate::protocol::report::Report;
-use crate::sync::lock;
 
 #[derive(Default)]
 pub(super) struct Results {
@@ -57,26 +54,15 @@ impl Results {
     pub(super) fn extension(&mut self, ticket: Ticket) -> Option<&mut Option<Result<(), ExtensionFailure>>> {
         self.extensions.iter_mut().find(|(waiting, _)| *waiting == ticket).map(|(_, result)| result)
     }
-}
 
-/// A caller that waits for the result of `extend`. On drop, the result is discarded.
-pub(super) struct WaitingExtension<'a> {
-    results: &'a Mutex<Results>,
-    pub(super) ticket: Ticket,
-}
-
-impl<'a> WaitingExtension<'a> {
-    pub(super) fn begin(results: &'a Mutex<Results>) -> Self {
-        let mut locked = lock(results);
-        let ticket = Ticket(locked.tickets);
-        locked.tickets += 1;
-        locked.extensions.push((ticket, None));
-        WaitingExtension { results, ticket }
+    pub(super) fn expect_extension(&mut self) -> Ticket {
+        let ticket = Ticket(self.tickets);
+        self.tickets += 1;
+        self.extensions.push((ticket, None));
+        ticket
     }
-}
 
-impl Drop for WaitingExtension<'_> {
-    fn drop(&mut self) {
-        lock(self.results).extensions.retain(|(other, _)| *other != self.ticket);
+    pub(super) fn forget_extension(&mut self, ticket: Ticket) {
+        self.extensions.retain(|(other, _)| *other != ticket);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::node::{Node, Watcher};
+use crate::node::{Deliveries, Node, Watcher};
 use crate::protocol::claim::{Claim, WakeTime};
 use crate::protocol::event::Phase;
 use crate::protocol::time::Instant;
@@ -34,7 +34,7 @@ impl Watching {
         }
     }
 
-    /// Starts and stops watching the keys, depending on the state of the claim. Returns whether it has just started.
+    /// Starts and stops watching the keys, depending on the state of the claim. Returns `Some` if it has just started.
     pub(super) fn update(
         &mut self,
         claim: &Claim,
@@ -42,15 +42,16 @@ impl Watching {
         now: Instant,
         nodes: &[Arc<dyn Node>],
         watcher: impl Fn() -> Weak<dyn Watcher>,
-    ) -> bool {
+    ) -> Option<Deliveries> {
         // Each reader changes the key, and a node has only one watcher for it.
         let nodes = if key.is_shared() { &[] } else { nodes };
         match (claim.phase(), *self) {
             (Phase::Held, Watching::At(due)) if now >= due => {
                 *self = Watching::Yes;
                 let value = claim.value().expect("a claim that holds has a value");
-                nodes.iter().for_each(|node| node.watch(key, value, watcher()));
-                return true;
+                let mut deliveries = Deliveries::default();
+                nodes.iter().for_each(|node| deliveries.append(node.watch(key, value, watcher())));
+                return Some(deliveries);
             }
             (Phase::Held | Phase::Claiming, _) | (_, Watching::No) => {}
             (Phase::Lost | Phase::Over, Watching::At(_)) => *self = Watching::No,
@@ -59,6 +60,6 @@ impl Watching {
                 nodes.iter().for_each(|node| node.unwatch(key, &watcher()));
             }
         }
-        false
+        None
     }
 }

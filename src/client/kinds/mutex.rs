@@ -219,7 +219,7 @@ impl LockRequest {
         active.acquire().await.map_err(|cause| cause.into_error(key, active.now()))?;
         // `shutdown` marks the client as closed before it lists the held locks. It may have missed this lock, so release it.
         if client.is_closed() {
-            active.abandon();
+            active.give_back();
             return Err(AcquireError::Closed);
         }
         if let Some(yielded_for) = yield_time {

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use super::clock::{NodeClock, Skew};
 use super::host::{ClientNumber, Host, Partition};
 use crate::clock::{Clock, sleep_until};
-use crate::node::{Listener, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
+use crate::node::{Deliveries, Listener, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
 use crate::protocol::fencing::marker::{Process, VoteCheck};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::restart_check::{Identity, InfoReply, Voters};
@@ -35,12 +35,12 @@ pub(crate) struct MemoryConnection {
 }
 
 impl Node for MemoryConnection {
-    fn submit(&self, command: Command, reply: ReplySender) {
-        self.node.submit(self.client, command, reply);
+    fn submit(&self, command: Command, reply: ReplySender) -> Deliveries {
+        self.node.submit(self.client, command, reply)
     }
 
-    fn watch(&self, key: &Key, value: &Value, watcher: Weak<dyn Watcher>) {
-        self.node.watch(self.client, key, value, watcher);
+    fn watch(&self, key: &Key, value: &Value, watcher: Weak<dyn Watcher>) -> Deliveries {
+        self.node.watch(self.client, key, value, watcher)
     }
 
     fn unwatch(&self, key: &Key, watcher: &Weak<dyn Watcher>) {
@@ -199,7 +199,8 @@ impl Listener for PendingNotification {
         }
         // No claim of this client waits for the lock. Let the node notify the next client.
         if let Some(node) = node.upgrade() {
-            node.submit(*client, Command::LeaveWaitList { key: self.key.clone() }, ReplySender::ignored());
+            node.submit(*client, Command::LeaveWaitList { key: self.key.clone() }, ReplySender::ignored())
+                .run();
         }
     }
 }
@@ -257,8 +258,14 @@ impl MemoryNode {
         });
     }
 
-    fn watch(self: &Arc<Self>, client: ClientNumber, key: &Key, value: &Value, watcher: Weak<dyn Watcher>) {
-        self.change(|state, now, _| {
+    fn watch(
+        self: &Arc<Self>,
+        client: ClientNumber,
+        key: &Key,
+        value: &Value,
+        watcher: Weak<dyn Watcher>,
+    ) -> Deliveries {
+        let ((), deliveries) = self.change_quietly(|state, now, _| {
             if state.is_like_production {
                 let watched = WatchedKey { value: value.shown(), watcher, is_present: true };
                 state.connections[client].watched.insert(key.clone(), watched);
@@ -266,6 +273,7 @@ impl MemoryNode {
                 state.check_watched(key, None, now);
             }
         });
+        deliveries
     }
 
     /// Removes a watcher, unless another one has replaced it.
@@ -276,13 +284,14 @@ impl MemoryNode {
         }
     }
 
-    fn submit(self: &Arc<Self>, client: ClientNumber, command: Command, reply: ReplySender) {
+    fn submit(self: &Arc<Self>, client: ClientNumber, command: Command, reply: ReplySender) -> Deliveries {
         if let Some(host) = &self.host {
             host.sends_command(client, &command);
         }
-        self.change(|state, now, heard| {
+        let ((), deliveries) = self.change_quietly(|state, now, heard| {
             state.send(client, PendingCommand { command, reply, since: now }, now, heard);
         });
+        deliveries
     }
 
     fn scan(&self, client: ClientNumber, prefix: &Key) -> Result<BTreeSet<Vec<u8>>, Unknown> {
@@ -409,11 +418,21 @@ impl MemoryNode {
         self.change(|_, _, _| ());
     }
 
-    /// Changes the state, and passes on the resulting answers. For delayed answers, spawns tasks that do this later.
+    /// Changes the state, and passes on the resulting answers.
     fn change<T>(
         self: &Arc<Self>,
         change: impl FnOnce(&mut MemoryState, Instant, &mut PendingAnswers) -> T,
     ) -> T {
+        let (changed, deliveries) = self.change_quietly(change);
+        deliveries.run();
+        changed
+    }
+
+    /// Changes the state, and returns the resulting answers. For delayed answers, spawns tasks that pass them on later.
+    fn change_quietly<T>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut MemoryState, Instant, &mut PendingAnswers) -> T,
+    ) -> (T, Deliveries) {
         let runtime = Handle::try_current().ok();
         let mut heard = PendingAnswers::new();
         let mut state = lock(&self.state);
@@ -429,18 +448,18 @@ impl MemoryNode {
         let alarms = std::mem::take(&mut state.alarms);
         let events = std::mem::take(&mut state.events);
         drop(state);
-        if let Some(host) = &self.host {
-            for (client, reply, answer) in heard {
-                host.deliver(client, Box::new(|| reply.answer(answer)));
-            }
-            for (client, event) in events {
-                host.deliver(client, Box::new(|| event.tell()));
-            }
+        if let Some(host) = self.host.clone() {
             alarms.into_iter().for_each(|alarm| host.wake_nodes_at(alarm));
-            return changed;
+            let deliveries = Deliveries::of(move || {
+                for (client, reply, answer) in heard {
+                    host.deliver(client, Box::new(|| reply.answer(answer)));
+                }
+                for (client, event) in events {
+                    host.deliver(client, Box::new(|| event.tell()));
+                }
+            });
+            return (changed, deliveries);
         }
-        heard.into_iter().for_each(|(_, reply, answer)| reply.answer(answer));
-        events.into_iter().for_each(|(_, event)| event.tell());
         for (alarm, runtime) in alarms.into_iter().zip(runtime.iter().cycle()) {
             let node = self.clone();
             runtime.spawn(async move {
@@ -448,7 +467,11 @@ impl MemoryNode {
                 node.wake();
             });
         }
-        changed
+        let deliveries = Deliveries::of(|| {
+            heard.into_iter().for_each(|(_, reply, answer)| reply.answer(answer));
+            events.into_iter().for_each(|(_, event)| event.tell());
+        });
+        (changed, deliveries)
     }
 }
 
@@ -799,7 +822,7 @@ mod tests {
                     notify: crate::protocol::wire::NotifyNext::No,
                 },
             };
-            self.node.submit(client, command, ReplySender::new(self.ear.clone(), RoundId(round), 0));
+            self.node.submit(client, command, ReplySender::new(self.ear.clone(), RoundId(round), 0)).run();
         }
 
         fn heard(&self) -> Vec<(u32, Answer)> {

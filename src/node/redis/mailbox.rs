@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::task::{Poll, Waker};
 
 use super::pipeline::{CommandPipeline, CommandRequest, NodeRequest};
+use crate::node::Deliveries;
 use crate::protocol::wire::{Answer, Command, Refusal, Unknown};
 use crate::sync::lock;
 
@@ -48,7 +49,7 @@ impl Mailbox {
     }
 
     /// Passes a request to the task. If the task has ended, only releases are still sent, and no reply is read.
-    pub(super) fn submit(&self, request: NodeRequest) {
+    pub(super) fn submit(&self, request: NodeRequest) -> Deliveries {
         let mut state = lock(&self.0);
         match &mut *state {
             MailboxState::Open { requests, task, .. } => {
@@ -56,15 +57,14 @@ impl Mailbox {
                 let task = task.take();
                 drop(state);
                 task.into_iter().for_each(Waker::wake);
+                Deliveries::default()
             }
             MailboxState::Closed(connection) => {
                 if let Some(LastConnection { pipeline, is_in_use }) = connection {
                     *is_in_use = true;
                     pipeline.send_last_releases(std::slice::from_ref(&request));
                 }
-                // Unlock first: when the claim gets its answer, it may submit a release at once.
-                drop(state);
-                match request {
+                Deliveries::of(|| match request {
                     NodeRequest::Command(CommandRequest { command, reply, .. })
                         if !matches!(command, Command::Release { .. }) =>
                     {
@@ -72,7 +72,7 @@ impl Mailbox {
                     }
                     // The drop reports that the answer is missing.
                     request => drop(request),
-                }
+                })
             }
         }
     }
@@ -129,7 +129,7 @@ impl Mailbox {
         });
         let is_in_use = !waiting.is_empty() || in_flight.as_ref().is_some_and(|sent| !sent.is_empty());
         *state = MailboxState::Closed(connection.map(|pipeline| LastConnection { pipeline, is_in_use }));
-        // Unlock first: see `submit`.
+        // Unlock first: when a claim gets its answer, it may submit a release at once.
         drop(state);
         drop((waiting, in_flight));
     }
@@ -153,7 +153,7 @@ mod tests {
 
     impl Listener for Caller {
         fn receive(self: Arc<Self>, _: RoundId, _: NodeIndex, answer: NodeAnswer) {
-            self.0.submit(request(ReplySender::ignored()));
+            self.0.submit(request(ReplySender::ignored())).run();
             lock(&self.1).push(answer.reply);
         }
     }
@@ -162,7 +162,7 @@ mod tests {
     async fn requests_before_and_after_the_end_of_the_task_are_answered() {
         let mailbox = Arc::new(Mailbox::new());
         let claim = Arc::new(Caller(mailbox.clone(), Mutex::default()));
-        let submit = || mailbox.submit(request(ReplySender::new(claim.clone(), RoundId(0), 0)));
+        let submit = || mailbox.submit(request(ReplySender::new(claim.clone(), RoundId(0), 0))).run();
         submit();
         mailbox.close(None);
         submit();
@@ -175,8 +175,8 @@ mod tests {
         let (mailbox, mut received) = (Arc::new(Mailbox::new()), Vec::new());
         let sender = mailbox.clone();
         let sending = tokio::spawn(async move {
-            sender.submit(request(ReplySender::ignored()));
-            sender.submit(request(ReplySender::ignored()));
+            sender.submit(request(ReplySender::ignored())).run();
+            sender.submit(request(ReplySender::ignored())).run();
             sender.abandon();
         });
         assert!(mailbox.receive(&mut received).await.is_ok());

@@ -37,7 +37,7 @@ pub(super) async fn scan(
         let mut question = redis::cmd("SCAN");
         question.arg(&cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(count).arg("TYPE").arg("string");
         let (sender, reply) = oneshot::channel();
-        mailbox.submit(NodeRequest::Question(question, sender));
+        mailbox.submit(NodeRequest::Question(question, sender)).run();
         let reply = reply.await.ok().filter(|_| state.has_changed().is_ok_and(|has_changed| !has_changed));
         let (next, keys) = page(reply.ok_or(Unknown::ConnectionLost)?, target)?;
         let mut bytes = 0;

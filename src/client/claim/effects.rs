@@ -1,0 +1,81 @@
+//! What follows an update of a claim, after the unlock. A log subscriber and a metrics recorder are user code: they may block, or use
+//! this client. And a delivery locks a claim, maybe this one.
+
+use crate::client::claim::results::LogMessage;
+use crate::client::claim::{ActiveClaim, Effects, Purpose};
+use crate::protocol::event::{Loss, ReleaseOutcome};
+use crate::protocol::settings::Renewal;
+use crate::sync::lock;
+
+impl ActiveClaim {
+    pub(super) fn run(&self, Effects { wakes_callers, ends_hold, position, to_log, deliveries }: Effects) {
+        drop(position);
+        if wakes_callers {
+            self.changed.notify_waiters();
+        }
+        let loss = to_log.iter().find_map(|message| match message {
+            LogMessage::Lost(loss) => Some(*loss),
+            _ => None,
+        });
+        if ends_hold || loss.is_some() {
+            self.end_hold(loss);
+        }
+        if !self.is_gate() {
+            to_log.into_iter().for_each(|message| self.log(message));
+        }
+        deliveries.run();
+    }
+
+    /// Releases the gate, and ends the measurement. Returns `true` if this is the first loss of a held lock.
+    fn end_hold(&self, loss: Option<Loss>) -> bool {
+        let state = lock(&self.state);
+        let (gate, is_revoked) = (state.gate.clone(), state.is_revoked);
+        drop(state);
+        gate.iter().for_each(Self::request_release);
+        if let Some(observer) = &self.context.hold_observer {
+            observer.hold_ends(self.address(), loss.is_some() || is_revoked);
+        }
+        self.held.get().is_some_and(|held| held.end(loss))
+    }
+
+    fn log(&self, message: LogMessage) {
+        let key = &self.key;
+        match message {
+            LogMessage::Acquired => debug!(?key, "lock acquired"),
+            LogMessage::Lost(loss) => self.log_loss(loss),
+            LogMessage::Released(outcome) => {
+                let is_gone = matches!(outcome, ReleaseOutcome::Expired | ReleaseOutcome::TakenOver)
+                    && !lock(&self.state).is_revoked;
+                if is_gone && self.end_hold(Some(Loss::KeysGone)) {
+                    warn!(?key, "lock lost: its keys were gone before the release");
+                } else {
+                    debug!(?key, ?outcome, "lock released");
+                }
+            }
+            LogMessage::HeldLong if self.purpose == Purpose::Leadership => {}
+            LogMessage::HeldLong => warn!(?key, "lock held for ten minutes; hold_at_most can limit this"),
+        }
+    }
+
+    fn log_loss(&self, loss: Loss) {
+        let (key, state) = (&self.key, lock(&self.state));
+        let (stall, last_renewal) = (state.stall, state.claim.last_report());
+        let has_holder = self.held.get().is_some() || state.next_wake_at.is_some();
+        drop(state);
+        if !has_holder {
+            return debug!(?key, ?loss, "lock ended before its caller was polled");
+        }
+        let why = match loss {
+            Loss::Expired if self.config.renewal == Renewal::Never => {
+                "it was not extended in time, and renewal is off".to_owned()
+            }
+            Loss::Expired if stall >= self.config.ttl.as_duration() / 4 => format!(
+                "this process did not run for at least {stall:.1?}, so the renewal was late. The process was paused, or its tokio \
+                 runtime was blocked or overloaded: move blocking work to run_blocking, or build the client with own_thread(true)"
+            ),
+            loss => loss.to_string(),
+        };
+        let last_renewal = last_renewal.map_or_else(String::new, |report| report.to_string());
+        warn!(?key, ?loss, %last_renewal, "lock lost: {why}. The holder must stop");
+    }
+}
