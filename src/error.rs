@@ -120,6 +120,22 @@ impl AcquireError {
         }
     }
 
+    /// Not `Clone`, so that a future variant need not be.
+    pub(crate) fn duplicate(&self) -> Self {
+        match self {
+            AcquireError::Held(held) => AcquireError::Held(Box::new(Held(held.0.clone()))),
+            AcquireError::NoQuorum(report) => AcquireError::NoQuorum(report.clone()),
+            AcquireError::Refused(report) => AcquireError::Refused(report.clone()),
+            AcquireError::NotReady { ready_in, report } => {
+                AcquireError::NotReady { ready_in: *ready_in, report: report.clone() }
+            }
+            AcquireError::TooLate(report) => AcquireError::TooLate(report.clone()),
+            AcquireError::Full { max_waiters } => AcquireError::Full { max_waiters: *max_waiters },
+            AcquireError::Closed => AcquireError::Closed,
+            AcquireError::Settings(error) => AcquireError::Settings(error.clone()),
+        }
+    }
+
     /// The outcome of the call in metrics and spans.
     pub(crate) fn name(&self) -> &'static str {
         match self {
@@ -150,6 +166,7 @@ impl AcquireError {
 /// The holder of a lock, as reported by the nodes.
 pub struct Held(HeldBy);
 
+#[derive(Clone)]
 enum HeldBy {
     /// Found in the local queue, without asking the nodes.
     ThisClient(Key),

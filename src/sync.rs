@@ -1,11 +1,20 @@
 //! Helpers to lock a `std::sync::Mutex`, and to clean up after a future that is dropped.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
 /// Locks the mutex, and ignores poisoning. The data behind the mutexes of this crate is consistent after each
 /// statement, and distributed locks must still be released after a panic.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Like [`lock`], but returns `None` if the mutex is locked.
+pub(crate) fn try_lock<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+    match mutex.try_lock() {
+        Ok(guard) => Some(guard),
+        Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+        Err(TryLockError::WouldBlock) => None,
+    }
 }
 
 /// Calls a function when it is dropped, unless it is [cancelled](OnDrop::cancel).

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
+use crate::client::queue::Queues;
 use crate::error::{AcquireError, Held};
 use crate::protocol::event::{AcquireFailure, FailureReason};
 use crate::protocol::round::{Round, RoundId};
@@ -29,5 +32,38 @@ impl Cause {
             Cause::LocalHolder => AcquireError::Held(Box::new(Held::locally(key))),
             Cause::Nodes(failure) => AcquireError::of(Arc::unwrap_or_clone(failure), key, now),
         }
+    }
+}
+
+/// What the callers in the queue of a lock share.
+#[derive(Default)]
+pub(crate) struct SharedCause {
+    /// `None` until the nodes have answered the first of the present callers.
+    pub(crate) cause: Option<Cause>,
+    /// Callers that do not wait for the lock, but for `cause`.
+    requests: Vec<oneshot::Sender<Cause>>,
+}
+
+impl SharedCause {
+    pub(crate) fn set(&mut self, cause: Cause) {
+        self.requests.drain(..).for_each(|request| _ = request.send(cause.clone()));
+        self.cause = Some(cause);
+    }
+}
+
+impl Queues<SharedCause> {
+    /// Returns why the callers in a queue do not get the lock, if this is known.
+    pub(crate) fn cause(&self, key: &Key) -> Option<Cause> {
+        self.with_shared(key, |shared| shared.cause.clone())?
+    }
+
+    /// Waits until the [`cause`](Self::cause) is known. Returns `None` as soon as the queue is empty.
+    pub(crate) async fn wait_for_cause(&self, key: &Key) -> Option<Cause> {
+        let (request, cause) = oneshot::channel();
+        self.with_shared(key, |shared| match &shared.cause {
+            Some(known) => _ = request.send(known.clone()),
+            None => shared.requests.push(request),
+        });
+        cause.await.ok()
     }
 }

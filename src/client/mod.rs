@@ -4,21 +4,20 @@
 //! |---|---|
 //! | `shutdown.rs` | the signal that a shutdown has begun |
 //! | `observers.rs` | wakes the observers of elections |
-//! | `thread.rs` | a thread with its own runtime, for clients that do not use the caller's |
 //! | `context.rs` | the nodes, the clock and random numbers. Asks all nodes a question |
-//! | `first_connections.rs` | what `connect` waits for |
 //! | `script_check.rs` | finds out whether the nodes run the scripts of a lock |
-//! | `yielding.rs` | how long a busy client lets other clients go first |
-//! | `cause.rs` | why a caller does not get a lock |
 //! | `queue.rs` | callers of one client that want the same lock wait here |
+//! | `cause.rs` | why a caller does not get a lock |
 //! | `renewals.rs` | one task that wakes all held locks when they are due |
+//! | `watchdog.rs` | one task that checks all pending calls |
 //! | `recovery.rs` | lets nodes vote for fenced locks and elections |
 //! | `registry.rs` | the claims that wait or hold: passes the events of the nodes to them |
 //! | `claim/` | a lock that is requested or held: connects a claim with the nodes, the timers and its caller |
+//! | `lanes.rs` | what waiting readers, and the waiters of a semaphore, pass on to each other |
 //! | `mod.rs` | the client, and its shutdown |
 //! | `request.rs` | which lock a caller wants, and its settings |
-//! | `acquire.rs` | acquires one lock. All kinds of locks, jobs and elections use it |
-//! | `rwlock.rs` | the order of readers and writers |
+//! | `call.rs` | one call of a user. It ends each wait, and gives back what the caller has not received |
+//! | `kinds/` | the algorithms that a call runs: mutex, set, semaphore, readers and writers |
 //!
 //! Each file uses only files above it.
 
@@ -26,11 +25,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use self::cause::SharedCause;
 use self::claim::{ActiveClaim, ActiveClaims};
 use self::context::ClientContext;
-use self::queue::LocalQueue;
+use self::lanes::{Admission, PermitClaims};
+use self::queue::Queues;
 use self::recovery::NodeRecovery;
 use self::script_check::ScriptCheck;
+use self::watchdog::Watchdog;
 use crate::clock::sleep_until;
 use crate::monitoring;
 use crate::node::backend::Environment;
@@ -38,10 +40,12 @@ use crate::protocol::fencing::recovery::FencingAfterDataLoss;
 use crate::protocol::settings::{LockConfig, LockOptions};
 use crate::protocol::wire::{Command, Key, Signature};
 
+pub(crate) mod call;
 pub(crate) mod cause;
 pub(crate) mod claim;
 pub(crate) mod context;
 pub(crate) mod kinds;
+mod lanes;
 pub(crate) mod observers;
 pub(crate) mod queue;
 pub(crate) mod recovery;
@@ -50,13 +54,17 @@ pub(crate) mod renewals;
 pub(crate) mod request;
 pub(crate) mod script_check;
 pub(crate) mod shutdown;
-mod yielding;
+mod watchdog;
 
 /// What all locks of one client share.
 pub(crate) struct Client {
     pub(crate) context: Arc<ClientContext>,
     pub(crate) claims: Arc<ActiveClaims>,
-    pub(crate) queue: Arc<LocalQueue>,
+    /// The three lanes of local queues.
+    locks: Arc<Queues<SharedCause>>,
+    readers: Arc<Queues<Admission>>,
+    permits: Arc<Queues<Option<PermitClaims>>>,
+    watchdog: Arc<Watchdog>,
     pub(crate) settings: ClientSettings,
     pub(crate) signature: Signature,
     /// The default [group](crate::Mutex::group) of a lock.
@@ -87,11 +95,13 @@ impl Client {
         monitoring::describe_metrics();
         let context = Arc::new(ClientContext::new(environment));
         claims.start_renewals(&context);
-        let queue_context = context.clone();
         Arc::new(Client {
+            locks: Queues::new(&context),
+            readers: Queues::new(&context),
+            permits: Queues::new(&context),
+            watchdog: Arc::default(),
             context,
             claims,
-            queue: Arc::new(LocalQueue::new(move |key| queue_context.notify_another(key))),
             signature: Signature::new(&settings.holder, None),
             settings,
             group: "mutex".into(),
@@ -159,7 +169,7 @@ impl Client {
         let (clock, config) = (&*self.context.clock, self.config());
         tokio::select! {
             biased;
-            () = self.queue.wait_until_idle() => {}
+            () = self.locks.wait_until_idle() => {}
             () = sleep_until(clock, clock.now() + config.node_timeout) => {}
         }
         let question = Command::Inspect { key: Key::of_lock(namespace, b"-") };

@@ -5,12 +5,9 @@ use std::time::Duration;
 
 use crate::client::Client;
 use crate::client::claim::{CheckedLock, Purpose};
-use crate::error::SettingsError;
-use crate::protocol::claim::retry::AcquireDeadline;
-use crate::protocol::settings::{
-    DEFAULT_ACQUIRE_TIMEOUT, LockOptions, check_acquire_timeout, check_namespace, check_resource,
-    check_signature,
-};
+use crate::error::{AcquireError, SettingsError};
+use crate::protocol::settings::{LockOptions, check_namespace, check_resource, check_signature};
+use crate::protocol::time::Instant;
 use crate::protocol::wire::{Key, Signature, Usage};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -111,51 +108,12 @@ impl LockRequest {
         Ok(self.checked.get_or_init(|| CheckedLock { key, signature, config, purpose: self.purpose }).clone())
     }
 
-    /// Returns the deadline of a call that starts now. If the user set no timeout, the call can also wait for restarted nodes. They can vote again after
-    /// the longest life of a key.
-    pub(crate) fn deadline(&self) -> Result<AcquireDeadline, SettingsError> {
-        let LockRequest { client, acquire_timeout, .. } = self;
-        let now = client.context.clock.now();
-        let Some(timeout) = *acquire_timeout else {
-            let extension_left = client.config().longest_life(client.config().max_ttl);
-            return Ok(AcquireDeadline::DefaultTimeout {
-                end: now + DEFAULT_ACQUIRE_TIMEOUT,
-                extension_left,
-            });
-        };
-        check_acquire_timeout(timeout)?;
-        Ok(AcquireDeadline::Until(now + timeout))
+    pub(crate) fn now(&self) -> Instant {
+        self.client.context.clock.now()
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::protocol::time::Instant;
-    use crate::testing::MemoryNodes;
-
-    /// Guarantee: Limited wait
-    #[tokio::test(start_paused = true)]
-    async fn restarts_extend_only_the_default_timeout() {
-        const ASKED: Duration = Duration::from_secs(7);
-        let nodes = MemoryNodes::new(1);
-        let (silent, asking) =
-            (nodes.redlock(), nodes.builder().acquire_timeout(ASKED).connect_lazy().expect("good"));
-        let now = silent.mutex("a").request.client.context.clock.now();
-        // The longest ttl, and what a slow clock adds.
-        let (end, extension_left) = (now + DEFAULT_ACQUIRE_TIMEOUT, Duration::from_millis(10_102));
-        for (mutex, deadline) in [
-            (silent.mutex("a"), AcquireDeadline::DefaultTimeout { end, extension_left }),
-            (silent.mutex("a").acquire_timeout(ASKED), AcquireDeadline::Until(now + ASKED)),
-            (
-                silent.mutex("a").acquire_timeout(DEFAULT_ACQUIRE_TIMEOUT),
-                AcquireDeadline::Until(now + DEFAULT_ACQUIRE_TIMEOUT),
-            ),
-            (silent.mutex("a").wait_forever(), AcquireDeadline::Until(Instant::NEVER)),
-            (asking.mutex("a"), AcquireDeadline::Until(now + ASKED)),
-        ] {
-            assert_eq!(mutex.request.deadline().ok(), Some(deadline), "{mutex:?}");
-        }
-        assert!(silent.mutex("a").acquire_timeout(Duration::ZERO).request.deadline().is_err());
+    /// Returns why the local callers of a lock do not get it, if this is known.
+    pub(crate) fn local_error(&self, key: &Key) -> Option<AcquireError> {
+        Some(self.client.locks.cause(key)?.into_error(key, self.now()))
     }
 }

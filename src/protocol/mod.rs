@@ -55,4 +55,5 @@ pub mod settings;
 pub mod store;
 pub mod text;
 pub mod time;
+pub mod turns;
 pub mod wire;

@@ -118,6 +118,10 @@ impl JobRun {
         JobRun { value: record.value_at(now), record, is_recorded_first, majority, timeout, state }
     }
 
+    pub fn key(&self) -> &Key {
+        &self.record.key
+    }
+
     pub fn state(&self) -> JobState {
         self.state
     }

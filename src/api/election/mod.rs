@@ -19,11 +19,14 @@ pub use self::status::{ElectionStatus, Role};
 use self::timing::Timing;
 use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
+use crate::api::lock::kind::unless_held;
 use crate::api::lock::run::Finished;
 use crate::api::work::{FutureOf, Returns};
 use crate::client::Client;
+use crate::client::call::Call;
+use crate::client::claim::won::WonLock;
 use crate::client::claim::{CheckedLock, Purpose};
-use crate::client::kinds::mutex::WonLock;
+use crate::client::kinds::mutex;
 use crate::client::request::LockRequest;
 use crate::error::{AcquireError, InspectError, RunError, SettingsError};
 use crate::protocol::text::printable;
@@ -302,9 +305,9 @@ impl Election {
         async move {
             let (request, _) = election.check()?;
             let _campaign = Campaign::begin(&election.state, &*request.client.context.clock);
+            let mut call = Call::waiting(&request)?;
             loop {
-                let attempt = async { election.elected(request.acquire(request.deadline()?).await?).await };
-                match attempt.await {
+                match election.elect(call.clone(), mutex::acquire).await {
                     Ok(leadership) => return Ok(leadership),
                     Err(
                         error @ (AcquireError::Closed | AcquireError::Refused(_) | AcquireError::Settings(_)),
@@ -314,6 +317,7 @@ impl Election {
                     Err(AcquireError::Held(_)) => lock(&election.state).last_error = None,
                     Err(error) => lock(&election.state).last_error = Some(error.to_string()),
                 }
+                call = call.continued(ATTEMPT_TIMEOUT);
             }
         }
     }
@@ -333,8 +337,7 @@ impl Election {
         let election = self.clone();
         async move {
             let (request, _) = election.check()?;
-            let Some(hold) = request.try_acquire().await? else { return Ok(None) };
-            election.elected(hold).await.map(Some)
+            unless_held(election.elect(Call::trying(&request)?, mutex::try_acquire).await)
         }
     }
 
@@ -418,8 +421,19 @@ impl Election {
         Ok((self.request.clone().with(|request| *request.options_mut() = options), poll_interval))
     }
 
-    async fn elected(&self, hold: WonLock) -> Result<Leadership, AcquireError> {
-        let leadership = Leadership::begin(&self.state, Guard::new(hold)).await?;
+    async fn elect<F>(&self, call: Arc<Call>, acquire: fn(Arc<Call>) -> F) -> Result<Leadership, AcquireError>
+    where
+        F: Future<Output = Result<WonLock, AcquireError>> + Send + 'static,
+    {
+        let algorithm = |call: Arc<Call>| {
+            let state = self.state.clone();
+            async move {
+                let won = acquire(call.clone()).await?;
+                let claim = Arc::clone(&won);
+                call.explained(|| claim.why_not_received(), Leadership::begin(&state, Guard::new(won))).await
+            }
+        };
+        let leadership = call.run(algorithm).await?;
         debug!(election = %printable(&self.name()), term = %leadership.term(), "elected");
         Ok(leadership)
     }

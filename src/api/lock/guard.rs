@@ -6,7 +6,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use crate::api::lock::handle::LockHandle;
-use crate::client::kinds::mutex::WonLock;
+use crate::client::claim::won::WonLock;
 use crate::error::{ExtendError, LostError, ReleaseError, ValidityError};
 use crate::protocol::report::Report;
 use crate::protocol::wire::Value;
@@ -56,14 +56,18 @@ pub(crate) enum Owner {
 }
 
 impl Guard {
-    pub(crate) fn new(hold: WonLock) -> Self {
-        Guard { handle: LockHandle::new(hold.into_claim()), owner: Owner::User }
+    pub(crate) fn new(won: WonLock) -> Self {
+        Guard { handle: LockHandle::new(won.into_claim(), None), owner: Owner::User }
     }
 
-    /// Makes this the guard of a set. Handles that already exist do not know the new locks.
-    pub(crate) fn with_others(mut self, others: impl IntoIterator<Item = WonLock>) -> Self {
-        self.handle.add(others.into_iter().map(WonLock::into_claim));
-        self
+    /// The guard of a set, or of the locks of a job.
+    pub(crate) fn of_all(won: Vec<WonLock>) -> Self {
+        let mut locks = won.into_iter().map(WonLock::into_claim);
+        let first = locks.next().expect("at least one lock");
+        Guard {
+            handle: LockHandle::new(first, (locks.len() > 0).then(|| locks.collect())),
+            owner: Owner::User,
+        }
     }
 
     pub(super) fn leave_to_expire(&self) {

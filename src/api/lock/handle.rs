@@ -44,12 +44,8 @@ enum ValidUntil {
 }
 
 impl LockHandle {
-    pub(super) fn new(first: Arc<ActiveClaim>) -> Self {
-        LockHandle { first, others: None, valid_until: ValidUntil::Expiry }
-    }
-
-    pub(super) fn add(&mut self, others: impl Iterator<Item = Arc<ActiveClaim>>) {
-        self.others = Some(self.locks().skip(1).cloned().chain(others).collect());
+    pub(super) fn new(first: Arc<ActiveClaim>, others: Option<Arc<[Arc<ActiveClaim>]>>) -> Self {
+        LockHandle { first, others, valid_until: ValidUntil::Expiry }
     }
 
     pub(crate) fn valid_until_lost(self) -> Self {

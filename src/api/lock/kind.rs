@@ -21,3 +21,11 @@ pub(crate) trait Kind: Clone {
     /// Sends a question about each of its locks to all nodes.
     async fn ask(&self, question: Question) -> Result<Self::State, InspectError>;
 }
+
+/// The result of a call that does not wait: a held lock is no error.
+pub(crate) fn unless_held<T>(result: Result<T, AcquireError>) -> Result<Option<T>, AcquireError> {
+    match result {
+        Err(AcquireError::Held(_)) => Ok(None),
+        result => result.map(Some),
+    }
+}

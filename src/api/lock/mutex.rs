@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
-use crate::api::lock::kind::Kind;
+use crate::api::lock::kind::{Kind, unless_held};
+use crate::client::call::Call;
 use crate::client::claim::{CheckedLock, Purpose};
+use crate::client::kinds::{mutex, rwlock};
 use crate::client::request::{Access, LockRequest};
 use crate::error::{AcquireError, InspectError};
 
@@ -41,22 +43,22 @@ impl Kind for Mutex {
     }
 
     async fn wait(&self) -> Result<Guard, AcquireError> {
-        let (request, deadline) = (&self.request, self.request.deadline()?);
-        match request.access {
-            Access::Mutex => request.acquire(deadline).await.map(Guard::new),
-            // Boxed, so that the future of a mutex does not grow.
-            Access::Read | Access::Write => {
-                Box::pin(request.acquire_in_order(deadline)).await.map(Guard::new)
-            }
-        }
+        let call = Call::waiting(&self.request)?;
+        let won = match self.request.access {
+            Access::Mutex => call.run(mutex::acquire).await,
+            Access::Read => call.run(rwlock::read).await,
+            Access::Write => call.run(rwlock::write).await,
+        };
+        won.map(Guard::new)
     }
 
     async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
-        let hold = match self.request.access {
-            Access::Mutex => self.request.try_acquire().await?,
-            Access::Read | Access::Write => Box::pin(self.request.try_acquire_in_order()).await?,
+        let call = Call::trying(&self.request)?;
+        let won = match self.request.access {
+            Access::Mutex | Access::Read => call.run(mutex::try_acquire).await,
+            Access::Write => call.run(rwlock::try_write).await,
         };
-        Ok(hold.map(Guard::new))
+        unless_held(won.map(Guard::new))
     }
 
     async fn ask(&self, question: Question) -> Result<Inspection, InspectError> {

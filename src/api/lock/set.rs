@@ -1,24 +1,15 @@
-//! Locks several resources together. A set consists of ordinary locks, one for each resource.
-//!
-//! **No deadlock.** All clients use the same order, the order of the names. While a client waits for a lock,
-//! it only holds locks that come before this one. So clients cannot wait for each other in a circle. Each
-//! wait is like the wait for an ordinary lock: the client that has waited longest is notified.
-//!
-//! **One of several tries succeeds.** `try_acquire` acquires one lock after the other, in the same order.
-//! Let X be the last lock in this order at which any client fails. The client that holds X already has all
-//! locks of its set that come before X. No client fails at a lock after X. So this client gets its whole set.
+//! Locks several resources together. `client/kinds/set.rs` has the algorithm.
 
 use std::fmt;
-use std::pin::pin;
-
-use futures::future::{Either, join_all, select};
+use std::sync::Arc;
 
 use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
-use crate::api::lock::kind::Kind;
+use crate::api::lock::kind::{Kind, unless_held};
 use crate::api::lock::mutex::Mutex;
+use crate::client::call::Call;
 use crate::client::claim::CheckedLock;
-use crate::client::kinds::mutex::WonLock;
+use crate::client::kinds::set;
 use crate::client::request::LockRequest;
 use crate::error::{AcquireError, InspectError, SettingsError};
 use crate::protocol::settings::check_resource_count;
@@ -66,7 +57,7 @@ impl MutexAll {
     }
 
     /// Checks all settings before anything is sent.
-    fn check(&self) -> Result<Vec<CheckedLock>, SettingsError> {
+    fn check(&self) -> Result<Arc<[CheckedLock]>, SettingsError> {
         check_resource_count(self.mutexes.len())?;
         self.mutexes.iter().map(|mutex| mutex.request.check()).collect()
     }
@@ -80,55 +71,21 @@ impl Kind for MutexAll {
     }
 
     async fn wait(&self) -> Result<Guard, AcquireError> {
-        self.check()?;
-        let deadline = self.mutexes[0].request.deadline()?;
-        let mut held: Vec<WonLock> = Vec::with_capacity(self.mutexes.len());
-        while let Some((next, later)) = self.mutexes[held.len()..].split_first() {
-            let next = pin!(next.request.acquire(deadline));
-            let later = pin!(join_all(later.iter().map(|mutex| mutex.request.acquire_if_free(deadline))));
-            // `select` polls `next` first. If this lock is free, it is acquired before the later ones.
-            match select(next, later).await {
-                Either::Left((next, later)) => {
-                    held.push(next?);
-                    held.extend(later.await.into_iter().map_while(|hold| hold));
-                }
-                // Usually, another client has the next lock. Release the later ones before the wait.
-                Either::Right((later, next)) => {
-                    drop(later);
-                    held.push(next.await?);
-                }
-            }
-            // A lock can be lost while the client waits for another one.
-            held.truncate(held.iter().position(|hold| hold.is_lost()).unwrap_or(held.len()));
-        }
-        Ok(guard(held))
+        let locks = self.check()?;
+        let call = Call::waiting(&self.mutexes[0].request)?;
+        call.run(|call| set::acquire(call, locks.clone())).await.map(Guard::of_all)
     }
 
     async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
-        self.check()?;
-        let mut held: Vec<WonLock> = Vec::with_capacity(self.mutexes.len());
-        // Not at the same time: two clients could then get one half each, and both fail.
-        for mutex in &self.mutexes {
-            let Some(hold) = mutex.request.try_acquire().await? else { return Ok(None) };
-            held.push(hold);
-        }
-        match held.iter().find(|hold| hold.is_lost()) {
-            Some(lost) => Err(AcquireError::TooLate(Box::new(
-                lost.acquire_report().expect("an acquired lock has a report"),
-            ))),
-            None => Ok(Some(guard(held))),
-        }
+        let locks = self.check()?;
+        let call = Call::trying(&self.mutexes[0].request)?;
+        unless_held(call.run(|call| set::try_acquire(call, locks.clone())).await.map(Guard::of_all))
     }
 
     async fn ask(&self, question: Question) -> Result<Vec<Inspection>, InspectError> {
         let locks = self.check()?;
         question.ask_each(&self.mutexes[0].request.client, &locks).await
     }
-}
-
-fn guard(held: Vec<WonLock>) -> Guard {
-    let mut held = held.into_iter();
-    Guard::new(held.next().expect("at least one lock")).with_others(held)
 }
 
 impl fmt::Debug for MutexAll {

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use crate::client::cause::Cause;
 use crate::client::claim::watching::Watching;
+use crate::client::claim::won::WonLock;
 use crate::client::claim::{ActiveClaim, State};
-use crate::client::queue::QueuePosition;
+use crate::client::queue::Position;
 use crate::clock::sleep_until;
 use crate::protocol::claim::retry::LONGEST_SLEEP;
 use crate::protocol::event::{AcquireFailure, Event, ExtensionFailure, FailureReason, Phase, ReleaseOutcome};
@@ -22,7 +23,7 @@ impl ActiveClaim {
     /// # Cancel safety
     ///
     /// If the future is dropped, the claim rolls back its attempt.
-    pub(crate) async fn acquire(self: &Arc<Self>) -> Result<(), Cause> {
+    pub(crate) async fn acquire(self: &Arc<Self>) -> Result<WonLock, Cause> {
         let abandon = OnDrop::new(|| self.abandon());
         // The first tick starts the first attempt.
         self.handle(Event::Tick);
@@ -34,19 +35,21 @@ impl ActiveClaim {
         if let Some(recovery) = &self.recovery {
             recovery.learn_token(now, self.fencing_token().expect("a fenced lock has a token"));
         }
-        Ok(())
+        Ok(WonLock(Some(self.clone())))
     }
 
     /// Tells the local queue whether another client has used the time for which this claim has yielded.
-    pub(crate) fn record_turn(&self, yielded_for: Duration) {
+    pub(crate) fn record_yield(&self, yielded_for: Duration) {
         let State { position, claim, .. } = &*lock(&self.state);
-        position.iter().for_each(|position| position.record_turn(yielded_for, claim.has_met_others()));
+        let Some(position) = position else { return };
+        position
+            .with_queue(|queue| queue.turns.record_yield(yielded_for, claim.has_met_others(), self.now()));
     }
 
-    /// Moves the claim to the end of the wait lists.
-    pub(crate) fn requeue(self: &Arc<Self>) {
+    /// Changes the place in the wait lists.
+    pub(crate) fn requeue(self: &Arc<Self>, since: Instant) {
         self.update(|state| {
-            state.claim.requeue(self.now());
+            state.claim.requeue(since, self.now());
             state.effects.wakes_callers = true;
         });
     }
@@ -128,7 +131,8 @@ impl ActiveClaim {
     pub(super) fn request_release(self: &Arc<Self>) {
         self.update(|state| {
             if !std::mem::replace(&mut state.release_requested, true) {
-                let hands_off = state.position.as_ref().is_some_and(QueuePosition::decide_hand_off);
+                let hands_off =
+                    state.position.as_ref().is_some_and(|position| position.decide_hand_off(self.now()));
                 self.step(state, if hands_off { Event::HandOff } else { Event::Release });
             }
             state.effects.ends_hold = true;
@@ -136,7 +140,7 @@ impl ActiveClaim {
     }
 
     /// Releases a lock that was acquired, but never used. `hold_at_least` does not apply to it.
-    pub(crate) fn give_back(self: &Arc<Self>) {
+    pub(super) fn give_back(self: &Arc<Self>) {
         if !self.config.hold_at_least.is_zero() {
             self.handle(Event::Abandon);
         }
@@ -151,7 +155,7 @@ impl ActiveClaim {
             self.step(state, Event::Revoke);
             // `shutdown` waits for the renewals and for the queue. It must not wait for this lock.
             self.claims.held.reschedule((self.number, self), state.next_wake_at.take(), None, self.now());
-            state.position.iter_mut().for_each(QueuePosition::detach);
+            state.position.iter_mut().for_each(Position::detach);
             state.effects.ends_hold = true;
             is_first
         });

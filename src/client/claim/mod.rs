@@ -12,6 +12,7 @@ mod causes;
 mod effects;
 mod results;
 mod watching;
+pub(crate) mod won;
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,8 +23,9 @@ use tokio::sync::Notify;
 
 use self::results::{LogMessage, Results};
 use self::watching::Watching;
+use crate::client::cause::SharedCause;
 use crate::client::context::ClientContext;
-use crate::client::queue::QueuePosition;
+use crate::client::queue::Position;
 use crate::client::recovery::NodeRecovery;
 use crate::client::registry::{Registered, Registry};
 use crate::monitoring::HoldTimer;
@@ -87,7 +89,7 @@ struct State {
     claim: Claim,
     /// The position in the local queue. The turn passes to the next caller when the lock is released or lost. The
     /// position is dropped when the nodes have answered the release.
-    position: Option<QueuePosition>,
+    position: Option<Position<SharedCause>>,
     /// The claim may be on wait lists.
     is_on_wait_lists: bool,
     /// The caller has released the lock, or left it to expire.
@@ -120,7 +122,7 @@ struct Effects {
     /// The hold is over, or must be ended again because its caller relies on that.
     ends_hold: bool,
     /// Its drop can notify another client.
-    position: Option<QueuePosition>,
+    position: Option<Position<SharedCause>>,
     to_log: Vec<LogMessage>,
     deliveries: Deliveries,
 }
@@ -132,7 +134,7 @@ impl ActiveClaim {
         checked: &CheckedLock,
         claim: Claim,
         recovery: Option<Arc<NodeRecovery>>,
-        position: QueuePosition,
+        position: Position<SharedCause>,
     ) -> Arc<Self> {
         let (number, reconnects) = (claims.next_number(), claims.reconnects());
         Arc::new(ActiveClaim {
@@ -187,7 +189,13 @@ impl ActiveClaim {
         let (now, claim) = (self.now(), &mut state.claim);
         let (phase, wake_at, valid_until) = (claim.phase(), claim.wake_at(), claim.valid_until());
         let mut actions = ACTION_BUFFER.try_with(Cell::take).unwrap_or_default();
+        if phase == Phase::Claiming && now >= claim.gives_up_at() {
+            claim.count_restart_waits(&mut lock(&self.context.restart_waits), now);
+        }
         claim.handle(now, event, &mut || self.context.entropy.draw(), &mut actions);
+        if claim.restart_pause().is_some() {
+            claim.count_restart_waits(&mut lock(&self.context.restart_waits), now);
+        }
         // Before sending: after a release is sent, another client can acquire the lock.
         self.publish_validity(state);
         for action in actions.extract_if(.., |action| matches!(action, Action::Send { .. })) {
@@ -203,7 +211,7 @@ impl ActiveClaim {
         for action in actions.drain(..) {
             let Action::Tell(notice) = action else { unreachable!("sent before") };
             if let (Notice::Released { others_wait, .. }, Some(position)) = (&notice, &state.position) {
-                position.record_waiters(*others_wait);
+                position.with_queue(|queue| queue.turns.record_waiters(*others_wait));
                 self.notify_after_linger(state.linger);
             }
             state.effects.wakes_callers |= state.results.record(notice, &mut state.effects.to_log);
@@ -248,10 +256,10 @@ impl ActiveClaim {
             && self.held.get().is_some()
             && let Some(position) = &state.position
         {
-            position.end_series();
+            position.with_queue(|queue| queue.turns.end_by_loss(now));
         }
         if phase == Phase::Over || has_expired {
-            state.position.iter_mut().for_each(QueuePosition::pass_turn);
+            state.position.iter_mut().for_each(Position::pass_turn);
             // The position stays until the release is answered.
             if state.position.is_some() && (has_expired || state.claim.wake_at() == Instant::NEVER) {
                 state.effects.position = state.position.take();

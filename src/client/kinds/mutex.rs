@@ -1,208 +1,144 @@
-//! Acquires one lock: waits in the local queue, and then runs a claim. Sets, semaphores, jobs and elections consist of such locks.
+//! Acquires one lock: waits for the turn in the local queue, and then runs a claim.
 
-use std::future::Future;
-use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::client::cause::Cause;
+use crate::client::call::Call;
+use crate::client::cause::{Cause, SharedCause};
+use crate::client::claim::won::WonLock;
 use crate::client::claim::{ActiveClaim, CheckedLock, Purpose};
-use crate::client::queue::{Full, QueuePosition};
+use crate::client::queue::Position;
 use crate::client::request::LockRequest;
 use crate::clock::sleep_until;
 use crate::error::AcquireError;
-use crate::monitoring::AcquireTimer;
 use crate::protocol::claim::Claim;
 use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::event::{AcquireFailure, FailureReason};
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Command, Key};
+use crate::protocol::wire::Command;
 
-/// Unless the quorum is slow, a claim that is polled has its first result within this number of node timeouts: four to prepare a new namespace, one for the
-/// attempt, and one to find the holder.
+/// Unless the quorum is slow, a claim that is polled has its first result within this number of node timeouts: four to prepare a new
+/// namespace, one for the attempt, and one to find the holder.
 const MAX_TIMEOUTS_TO_FIRST_RESULT: u32 = 6;
 
-/// A lock that is acquired, but has not reached the user yet. A drop gives it back.
-pub(crate) struct WonLock(Option<Arc<ActiveClaim>>);
-
-impl WonLock {
-    /// From now on, the caller must release the lock.
-    pub(crate) fn into_claim(mut self) -> Arc<ActiveClaim> {
-        self.0.take().expect("only this function takes it")
-    }
+pub(crate) async fn acquire(call: Arc<Call>) -> Result<WonLock, AcquireError> {
+    take(&call, &call.lock).await
 }
 
-impl Deref for WonLock {
-    type Target = Arc<ActiveClaim>;
-
-    fn deref(&self) -> &Arc<ActiveClaim> {
-        self.0.as_ref().expect("only `into_claim` takes it")
-    }
+pub(crate) async fn try_acquire(call: Arc<Call>) -> Result<WonLock, AcquireError> {
+    try_take(&call, &call.lock, call.ends_at()).await
 }
 
-impl Drop for WonLock {
-    fn drop(&mut self) {
-        self.0.iter().for_each(ActiveClaim::give_back);
-    }
-}
-
-/// The result of a call that does not wait: a held lock is no error.
-pub(crate) fn unless_held(result: Result<WonLock, AcquireError>) -> Result<Option<WonLock>, AcquireError> {
-    match result {
-        Err(AcquireError::Held(_)) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-impl LockRequest {
-    /// Waits for the lock. Several locks can share a [`deadline`](Self::deadline).
-    pub(crate) async fn acquire(&self, deadline: AcquireDeadline) -> Result<WonLock, AcquireError> {
-        let checked = self.check()?;
-        self.call(&checked.key, self.take(&checked, deadline)).await
-    }
-
-    /// The part of [`acquire`](Self::acquire) inside of its [`call`](Self::call).
-    pub(crate) async fn take(
-        &self,
-        checked: &CheckedLock,
-        deadline: AcquireDeadline,
-    ) -> Result<WonLock, AcquireError> {
-        let (key, mut max_waiters) = (&checked.key, self.max_waiters);
-        loop {
-            let position = tokio::select! {
-                biased;
-                position = self.wait_for_turn(key, max_waiters) => position?,
-                () = sleep_until(&*self.client.context.clock, deadline.ends_at()) => {
-                    let cause = self.client.queue.cause(key);
-                    let cause = cause.unwrap_or_else(|| Cause::no_answer(&checked.config, self.now()));
-                    return Err(cause.into_error(key, self.now()));
-                }
-            };
-            match self.claim(checked, deadline, position).await {
-                // The lock has expired while this future was not polled. The caller was admitted, so it is not refused now.
-                Err(AcquireError::TooLate(_)) if self.now() < deadline.ends_at() => {
-                    max_waiters = usize::MAX;
-                }
-                result => return result,
-            }
-        }
-    }
-
-    /// Acquires the lock if it is free. If another local caller is asking the nodes, its result is the answer.
-    pub(crate) async fn try_acquire(&self) -> Result<Option<WonLock>, AcquireError> {
-        self.try_acquire_until(AcquireDeadline::Once).await
-    }
-
-    pub(crate) async fn try_acquire_until(
-        &self,
-        deadline: AcquireDeadline,
-    ) -> Result<Option<WonLock>, AcquireError> {
-        let checked = self.check()?;
-        unless_held(self.call(&checked.key, self.try_take(&checked, deadline)).await)
-    }
-
-    /// The part of [`try_acquire`](Self::try_acquire) inside of its [`call`](Self::call).
-    pub(crate) async fn try_take(
-        &self,
-        checked: &CheckedLock,
-        deadline: AcquireDeadline,
-    ) -> Result<WonLock, AcquireError> {
-        loop {
-            if let Some(position) = self.client.queue.try_enter(&checked.key) {
-                return self.claim(checked, deadline, position).await;
-            }
-            if let Some(cause) = self.wait_for_cause(checked, deadline.ends_at()).await {
-                return Err(cause.into_error(&checked.key, self.now()));
-            }
-        }
-    }
-
-    /// Acquires the lock if it is free and, as far as this client knows, no other client waits for it.
-    pub(crate) async fn acquire_if_free(&self, deadline: AcquireDeadline) -> Option<WonLock> {
-        let checked = self.check().ok()?;
-        let tried = self.call(&checked.key, async {
-            match self.client.queue.try_enter(&checked.key).filter(|position| !position.yields_first()) {
-                Some(position) => self.claim(&checked, AcquireDeadline::Once, position).await,
-                None => Err(Cause::LocalHolder.into_error(&checked.key, self.now())),
-            }
-        });
-        tokio::select! {
-            biased;
-            tried = tried => tried.ok(),
-            () = sleep_until(&*self.client.context.clock, deadline.ends_at()) => None,
-        }
-    }
-
-    /// Returns why the local callers of a lock do not get it, or `None` if there are none. Waits for their first result.
-    pub(crate) async fn wait_for_cause(&self, lock: &CheckedLock, deadline: Instant) -> Option<Cause> {
-        let (context, CheckedLock { key, config, .. }) = (&self.client.context, lock);
-        let ask_nodes = async {
-            let overdue_at = self.now() + config.node_timeout.saturating_mul(MAX_TIMEOUTS_TO_FIRST_RESULT);
-            sleep_until(&*context.clock, overdue_at).await;
-            // The first caller is not polled, or one after the other gives up early. If the nodes work, they block the lock.
-            let round = context.ask_all(config, &Command::Inspect { key: key.clone() }).await;
-            match FailureReason::of(&round, config.quorum, None) {
-                FailureReason::Held { .. } => Cause::LocalHolder,
-                reason => Cause::Nodes(Arc::new(AcquireFailure { reason, report: round.report(config) })),
+/// Waits for a lock until the deadline of the call.
+pub(crate) async fn take(call: &Call, lock: &CheckedLock) -> Result<WonLock, AcquireError> {
+    let (queues, mut max_waiters) = (&call.request.client.locks, call.request.max_waiters);
+    loop {
+        let position = match queues.try_enter(&lock.key) {
+            Some(position) => position,
+            None => {
+                let mut position = call.join(queues, &lock.key);
+                call.wait_for_turn(&mut position, max_waiters, || call.request.local_error(&lock.key))
+                    .await?;
+                position
             }
         };
-        tokio::select! {
-            biased;
-            cause = self.client.queue.wait_for_cause(key) => cause,
-            () = sleep_until(&*context.clock, deadline) => Some(Cause::no_answer(config, deadline)),
-            // Boxed, because this is rare, and the future is a part of each try.
-            cause = Box::pin(ask_nodes) => Some(cause),
+        match claim(call, lock, call.deadline(), position).await {
+            // The lock has expired before this future was polled. The caller was admitted, so it is not refused now.
+            Err(AcquireError::TooLate(_)) if !call.is_over() => max_waiters = usize::MAX,
+            result => return result,
         }
     }
+}
 
-    pub(crate) fn now(&self) -> Instant {
-        self.client.context.clock.now()
-    }
-
-    /// Runs a call that acquires the lock. Ends it if the client is shut down, and measures how long it takes.
-    pub(crate) async fn call(
-        &self,
-        key: &Key,
-        acquire: impl Future<Output = Result<WonLock, AcquireError>>,
-    ) -> Result<WonLock, AcquireError> {
-        let timer = AcquireTimer::begin(key, &self.group, &self.client.known_groups);
-        let result = tokio::select! {
-            biased;
-            () = self.client.closed() => Err(AcquireError::Closed),
-            result = acquire => result,
-        };
-        timer.end(result.as_ref().err().map_or("acquired", AcquireError::name));
-        result
-    }
-
-    /// Waits until no other caller of this client has the lock or asks for it. Fails at once if `most` callers are already waiting.
-    pub(crate) async fn wait_for_turn(&self, key: &Key, most: usize) -> Result<QueuePosition, AcquireError> {
-        let LockRequest { client, max_waiters, .. } = self;
-        if let Some(position) = client.queue.try_enter(key) {
-            return Ok(position);
+/// Acquires a lock if it is free, and gives up at `end`. If another local caller is asking the nodes, its result is the answer.
+pub(crate) async fn try_take(call: &Call, lock: &CheckedLock, end: Instant) -> Result<WonLock, AcquireError> {
+    loop {
+        if let Some(position) = call.request.client.locks.try_enter(&lock.key) {
+            return claim(call, lock, AcquireDeadline::OnceUntil(end), position).await;
         }
-        client.queue.enter(key, most).await.map_err(|Full| AcquireError::Full { max_waiters: *max_waiters })
+        if let Some(cause) = wait_for_cause(call, lock, end).await {
+            return Err(cause.into_error(&lock.key, call.now()));
+        }
     }
+}
 
-    /// Asks the nodes for the lock until it is acquired, or until the deadline.
-    pub(crate) async fn claim(
-        &self,
-        checked: &CheckedLock,
+/// Acquires a lock if it is free and, as far as this client knows, no other caller waits for it.
+pub(super) async fn take_if_free(call: &Call, lock: &CheckedLock) -> Option<WonLock> {
+    let position = enter_if_free(call, lock)?;
+    claim(call, lock, AcquireDeadline::OnceUntil(call.ends_at()), position).await.ok()
+}
+
+/// Takes the turn, unless a local caller is first, or the nodes have just notified another client.
+pub(super) fn enter_if_free(call: &Call, lock: &CheckedLock) -> Option<Position<SharedCause>> {
+    let position = call.request.client.locks.try_enter(&lock.key)?;
+    position.with_queue(|queue| queue.turns.yield_time(call.now())).is_none().then_some(position)
+}
+
+/// Returns why the local callers of a lock do not get it, or `None` if there are none. Waits for their first result until `end`.
+pub(super) async fn wait_for_cause(call: &Call, lock: &CheckedLock, end: Instant) -> Option<Cause> {
+    let (client, CheckedLock { key, config, .. }) = (&call.request.client, lock);
+    let ask_nodes = async {
+        let overdue_at = call.now() + config.node_timeout.saturating_mul(MAX_TIMEOUTS_TO_FIRST_RESULT);
+        sleep_until(&*client.context.clock, overdue_at).await;
+        // The first caller is not polled, or one after the other gives up early. If the nodes work, they block the lock.
+        let round = client.context.ask_all(config, &Command::Inspect { key: key.clone() }).await;
+        match FailureReason::of(&round, config.quorum, None) {
+            FailureReason::Held { .. } => Cause::LocalHolder,
+            reason => Cause::Nodes(Arc::new(AcquireFailure { reason, report: round.report(config) })),
+        }
+    };
+    tokio::select! {
+        biased;
+        cause = client.locks.wait_for_cause(key) => cause,
+        () = sleep_until(&*client.context.clock, end) => Some(Cause::no_answer(config, end)),
+        // Boxed, because this is rare, and the future is a part of each try.
+        cause = Box::pin(ask_nodes) => Some(cause),
+    }
+}
+
+/// Uses the turn of a call to ask the nodes for a lock.
+pub(super) async fn claim(
+    call: &Call,
+    lock: &CheckedLock,
+    deadline: AcquireDeadline,
+    position: Position<SharedCause>,
+) -> Result<WonLock, AcquireError> {
+    let turn = Turn { waits_since: call.begin_turn(&position), position, is_held: false };
+    turn.claim(&call.request, lock, deadline, Some(call)).await
+}
+
+/// The right to ask the nodes for a lock.
+pub(super) struct Turn {
+    pub(super) position: Position<SharedCause>,
+    pub(super) waits_since: Instant,
+    /// An attempt would fail, so the claim begins by joining the wait lists.
+    pub(super) is_held: bool,
+}
+
+impl Turn {
+    /// Asks the nodes until the lock is acquired, or until the deadline. Without a `call`, the claim serves several of them.
+    pub(super) async fn claim(
+        self,
+        request: &LockRequest,
+        lock: &CheckedLock,
         deadline: AcquireDeadline,
-        position: QueuePosition,
+        call: Option<&Call>,
     ) -> Result<WonLock, AcquireError> {
-        let LockRequest { client, namespace, group, .. } = self;
-        let CheckedLock { key, signature, config, purpose } = checked;
-        let is_fenced = matches!(purpose, Purpose::Fenced | Purpose::Leadership);
+        let LockRequest { client, namespace, group, .. } = request;
+        let CheckedLock { key, signature, config, purpose } = lock;
         client.context.wait_for_reconnects(deadline.ends_at()).await;
         // `shutdown` does not wait for a caller that has entered the queue too late, so this caller must not set keys.
         if client.is_closed() {
             return Err(AcquireError::Closed);
         }
-        let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline);
-        let yield_time = position.yields_first().then(|| position.yield_time());
+        let turns = self.position.with_queue(|queue| queue.turns);
+        let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline)
+            .waiting_since(turns.waits_since(self.waits_since));
+        let yield_time = turns.yield_time(request.now()).or(self.is_held.then_some(Duration::ZERO));
         if let Some(at_least) = yield_time {
             claim = claim.yielding_first(at_least);
         }
+        let is_fenced = matches!(purpose, Purpose::Fenced | Purpose::Leadership);
         let recovery = is_fenced.then(|| client.recovery(namespace));
         if let Some(recovery) = &recovery {
             recovery.wait_until_prepared(&*client.context.clock, deadline.ends_at()).await;
@@ -211,22 +147,23 @@ impl LockRequest {
         let active = ActiveClaim::new(
             client.context.clone(),
             client.claims.clone(),
-            checked,
+            lock,
             claim,
             recovery,
-            position,
+            self.position,
         );
-        active.acquire().await.map_err(|cause| cause.into_error(key, active.now()))?;
-        // `shutdown` marks the client as closed before it lists the held locks. It may have missed this lock, so release it.
+        let won = match call {
+            Some(call) => call.explained(|| active.why_not_received(), active.acquire()).await,
+            None => active.acquire().await,
+        };
+        let won = won.map_err(|cause| cause.into_error(key, request.now()))?;
+        // `shutdown` marks the client as closed before it lists the held locks. It may have missed this lock.
         if client.is_closed() {
-            active.give_back();
             return Err(AcquireError::Closed);
         }
-        if let Some(yielded_for) = yield_time {
-            active.record_turn(yielded_for);
-        }
-        active.begin_hold(group);
-        Ok(WonLock(Some(active)))
+        yield_time.into_iter().for_each(|yielded_for| won.record_yield(yielded_for));
+        won.begin_hold(group);
+        Ok(won)
     }
 }
 
@@ -236,10 +173,10 @@ mod tests {
 
     use futures::FutureExt;
 
-    use super::*;
-    use crate::Mutex;
+    use crate::protocol::time::Instant;
     use crate::sync::lock;
     use crate::testing::MemoryNodes;
+    use crate::{AcquireError, Mutex};
 
     /// Lets all other tasks run until they wait.
     async fn all_run() {
@@ -264,6 +201,29 @@ mod tests {
         let theirs = waiting.await.expect("no panic").expect("it is its turn");
         assert!(start.elapsed() < Duration::from_millis(10), "after {:?}", start.elapsed());
         drop(theirs);
+    }
+
+    /// Guarantee: Fair share
+    #[tokio::test(start_paused = true)]
+    async fn other_client_waits_for_two_long_jobs_of_a_busy_client() {
+        const JOB: Duration = Duration::from_secs(60);
+        let nodes = MemoryNodes::new(3);
+        let (busy, lone) =
+            (nodes.redlock().mutex("a").wait_forever(), nodes.redlock().mutex("a").wait_forever());
+        let job = async || {
+            let guard = busy.acquire().await.expect("no timeout");
+            tokio::time::sleep(JOB).await;
+            guard.release().await.expect("renewed while held");
+        };
+        let start = tokio::time::Instant::now();
+        let waited = tokio::select! {
+            _ = futures::future::join_all((0..10).map(|_| job())) => panic!("ten jobs came first"),
+            waited = async {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                lone.acquire().await.map(|_guard| start.elapsed())
+            } => waited.expect("no timeout"),
+        };
+        assert!(waited < JOB * 2 + Duration::from_secs(1), "waited for {waited:?}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -16,184 +16,133 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::client::call::Call;
 use crate::client::cause::Cause;
+use crate::client::claim::won::WonLock;
 use crate::client::claim::{CheckedLock, Purpose};
-use crate::client::kinds::mutex::{WonLock, unless_held};
-use crate::client::request::{Access, LockRequest};
+use crate::client::kinds::mutex::{take, try_take};
+use crate::client::request::Access;
 use crate::clock::sleep_until;
 use crate::error::AcquireError;
-use crate::protocol::claim::retry::{AcquireDeadline, LONGEST_SLEEP};
+use crate::protocol::claim::retry::LONGEST_SLEEP;
 use crate::protocol::event::FailureReason;
 use crate::protocol::readers::{READER_AT_GATE, READERS, READERS_AS_HOLDER, WRITER_AT_GATE};
 use crate::protocol::settings::{LockConfig, Renewal};
 use crate::protocol::wire::{Signature, Usage};
 
-/// Admits the waiting readers whose number is smaller.
-struct Admission(u64);
+pub(crate) async fn write(call: Arc<Call>) -> Result<WonLock, AcquireError> {
+    let gate = take_gate(&call).await?;
+    Ok(with_gate(take(&call, &call.lock).await?, gate))
+}
 
-impl LockRequest {
-    /// Like [`acquire`](Self::acquire), for a reader or a writer.
-    pub(crate) async fn acquire_in_order(
-        &self,
-        mut deadline: AcquireDeadline,
-    ) -> Result<WonLock, AcquireError> {
-        let lock = self.check()?;
-        self.call(&lock.key, async {
-            if self.access == Access::Read {
-                return self.read(&lock, deadline).await;
-            }
-            let gate = self.take_gate(&lock, &mut deadline).await?;
-            Ok(with_gate(self.take(&lock, deadline).await?, gate))
-        })
-        .await
+pub(crate) async fn try_write(call: Arc<Call>) -> Result<WonLock, AcquireError> {
+    let gate = try_take(&call, &gate(&call), call.ends_at()).await?;
+    Ok(with_gate(try_take(&call, &call.lock, call.ends_at()).await?, gate))
+}
+
+pub(crate) async fn read(call: Arc<Call>) -> Result<WonLock, AcquireError> {
+    let (client, lock) = (&call.request.client, &call.lock);
+    let denial = match try_to_read(&call, lock).await? {
+        Break(won) => return Ok(won),
+        Continue(denial) => denial,
+    };
+    let why = || local_error(&call).unwrap_or_else(|| denial.duplicate());
+    while !call.is_over() {
+        let number = client.claims.next_number();
+        let mut position = call.join(&client.readers, &lock.key);
+        call.wait_for_turn(&mut position, call.request.max_waiters, || Some(why())).await?;
+        if position.with_queue(|queue| number >= queue.shared.below) {
+            let is_late = call.now() + lock.config.quorum_timeout > call.ends_at();
+            let won = match call.explained(|| Some(why()), read_with_gate(&call)).await {
+                // An attempt that the deadline has interrupted shows less than the first one.
+                Err(AcquireError::NoQuorum(_)) if is_late => break,
+                result => result?,
+            };
+            position.with_queue(|queue| queue.shared.below = client.claims.next_number());
+            return Ok(won);
+        }
+        drop(position);
+        if let Break(won) = try_to_read(&call, &admitted(lock)).await? {
+            return Ok(won);
+        }
     }
+    Err(why())
+}
 
-    /// Like [`try_acquire`](Self::try_acquire), for a reader or a writer.
-    pub(crate) async fn try_acquire_in_order(&self) -> Result<Option<WonLock>, AcquireError> {
-        let lock = self.check()?;
-        let acquired = self.call(&lock.key, async {
-            if self.access == Access::Read {
-                return self.try_take(&lock, AcquireDeadline::Once).await;
-            }
-            let gate = self.try_take(&self.gate(&lock), AcquireDeadline::Once).await?;
-            match self.try_take(&lock, AcquireDeadline::Once).await {
-                Ok(hold) => Ok(with_gate(hold, gate)),
-                Err(error) => {
-                    // Otherwise, the gate could still deny a reader that tries after this call.
-                    gate.release().await;
-                    Err(error)
-                }
-            }
-        });
-        unless_held(acquired.await)
-    }
-
-    async fn read(&self, lock: &CheckedLock, mut deadline: AcquireDeadline) -> Result<WonLock, AcquireError> {
-        let (claims, clock) = (&self.client.claims, &*self.client.context.clock);
-        let denial = match self.try_to_read(lock, deadline).await? {
-            Break(hold) => return Ok(hold),
-            Continue(denial) => denial,
+async fn read_with_gate(call: &Call) -> Result<WonLock, AcquireError> {
+    let _gate = take_gate(call).await?;
+    let (lock, mut reader, mut last_denial) = (&call.lock, call.lock.clone(), None);
+    loop {
+        let denial = match try_to_read(call, &reader).await? {
+            Break(won) => return Ok(won),
+            Continue(denial) if call.is_over() => return Err(last_denial.unwrap_or(denial)),
+            Continue(denial) => last_denial.insert(denial),
         };
-        let queue = lock.key.queue_of_readers();
-        while self.now() < deadline.ends_at() {
-            let number = claims.next_number();
-            let position = tokio::select! {
-                biased;
-                () = sleep_until(clock, deadline.ends_at()) => break,
-                position = self.wait_for_turn(&queue, self.max_waiters) => position?,
-            };
-            let Some(admission) = position.inherit::<Admission>().filter(|admission| number < admission.0)
-            else {
-                let is_late = self.now() + lock.config.quorum_timeout > deadline.ends_at();
-                let hold = match self.read_with_gate(lock, &mut deadline).await {
-                    // An attempt that the deadline has interrupted shows less than the first one.
-                    Err(AcquireError::NoQuorum(_)) if is_late => break,
-                    result => result?,
-                };
-                position.leave_for_next(Box::new(Admission(claims.next_number())));
-                return Ok(hold);
-            };
-            position.leave_for_next(admission);
-            drop(position);
-            if let Break(hold) = self.try_to_read(&admitted(lock), deadline).await? {
-                return Ok(hold);
-            }
+        if matches!(denial, AcquireError::Held(held) if held.holder() == Some(READERS_AS_HOLDER)) {
+            let pause = sleep_until(&*call.request.client.context.clock, call.now() + LONGEST_SLEEP / 4);
+            call.wait(|| Some(denial.duplicate()), pause).await?;
+            continue;
         }
-        Err(self.local_cause(lock).unwrap_or(denial))
-    }
-
-    async fn read_with_gate(
-        &self,
-        lock: &CheckedLock,
-        deadline: &mut AcquireDeadline,
-    ) -> Result<WonLock, AcquireError> {
-        let _gate = self.take_gate(lock, deadline).await?;
-        let (deadline, mut reader, mut last_denial) = (*deadline, lock.clone(), None);
-        loop {
-            let denial = match self.try_to_read(&reader, deadline).await? {
-                Break(hold) => return Ok(hold),
-                Continue(denial) if self.now() >= deadline.ends_at() => {
-                    return Err(last_denial.unwrap_or(denial));
-                }
-                Continue(denial) => last_denial.insert(denial),
-            };
-            if matches!(denial, AcquireError::Held(held) if held.holder() == Some(READERS_AS_HOLDER)) {
-                let until = deadline.ends_at().min(self.now() + LONGEST_SLEEP / 4);
-                sleep_until(&*self.client.context.clock, until).await;
-                continue;
-            }
-            let mutex = CheckedLock { key: lock.key.with(Usage::Exclusive), ..self.gate(lock) };
-            // The next try follows the release or the `LeaveWaitList` on each connection, so it is ahead of a notified waiter.
-            reader = tokio::select! {
-                biased;
-                turn = self.take(&mutex, deadline) => turn.map(|_released| admitted(lock))?,
-                () = self.wait_until_no_writer_is_seen(lock) => lock.clone(),
-            };
-        }
-    }
-
-    /// A reader that waits like a mutex keeps out all others. So it must stop if other readers have got the lock.
-    async fn wait_until_no_writer_is_seen(&self, lock: &CheckedLock) {
-        loop {
-            sleep_until(&*self.client.context.clock, self.now() + LONGEST_SLEEP).await;
-            if let Some(Cause::Nodes(failure)) = self.client.queue.cause(&lock.key)
-                && let FailureReason::Held { by } = &failure.reason
-                && by.as_ref().is_none_or(|value| value.as_bytes() == READERS)
-            {
-                return;
-            }
-        }
-    }
-
-    /// Continues with an error that waiting can cure.
-    async fn try_to_read(
-        &self,
-        lock: &CheckedLock,
-        deadline: AcquireDeadline,
-    ) -> Result<ControlFlow<WonLock, AcquireError>, AcquireError> {
-        use AcquireError::{Held, NoQuorum, NotReady, TooLate};
-        match self.take(lock, AcquireDeadline::OnceUntil(deadline.ends_at())).await {
-            Err(error @ (Held(_) | NoQuorum(_) | NotReady { .. } | TooLate(_))) => Ok(Continue(error)),
-            result => result.map(Break),
-        }
-    }
-
-    /// Returns what the first caller of this client has seen of the lock, or else of the gate.
-    fn local_cause(&self, lock: &CheckedLock) -> Option<AcquireError> {
-        let keys = [lock.key.clone(), lock.key.gate()];
-        keys.iter().find_map(|key| Some(self.client.queue.cause(key)?.into_error(key, self.now())))
-    }
-
-    async fn take_gate(
-        &self,
-        lock: &CheckedLock,
-        deadline: &mut AcquireDeadline,
-    ) -> Result<WonLock, AcquireError> {
-        let hold = self.take(&self.gate(lock), *deadline).await.map_err(|error| match &error {
-            // The local caller that has the gate may itself wait for the lock.
-            AcquireError::Held(held) if held.is_local() => self.local_cause(lock).unwrap_or(error),
-            _ => error,
-        })?;
-        // Restarted nodes may have extended the default timeout. The lock then needs time for one attempt, too.
-        let now = self.now();
-        if now >= deadline.ends_at() {
-            deadline.extend_for_restarts(now.since(deadline.ends_at()) + lock.config.node_timeout);
-        }
-        Ok(hold)
-    }
-
-    fn gate(&self, lock: &CheckedLock) -> CheckedLock {
-        // The limits of a hold count from the acquisition of the lock, not of its gate.
-        let config = LockConfig {
-            renewal: Renewal::WhileHeld,
-            hold_at_most: Duration::MAX,
-            hold_at_least: Duration::ZERO,
-            ..LockConfig::clone(&lock.config)
+        let mutex = CheckedLock { key: lock.key.with(Usage::Exclusive), ..gate(call) };
+        // The next try follows the release or the `LeaveWaitList` on each connection, so it is ahead of a notified waiter.
+        reader = tokio::select! {
+            biased;
+            turn = take(call, &mutex) => turn.map(|_released| admitted(lock))?,
+            () = wait_until_no_writer_is_seen(call) => lock.clone(),
         };
-        let metadata = if self.access == Access::Read { READER_AT_GATE } else { WRITER_AT_GATE };
-        let signature = Signature::new(&self.client.settings.holder, Some(metadata));
-        CheckedLock { key: lock.key.gate(), signature, config: Arc::new(config), purpose: Purpose::Gate }
     }
+}
+
+/// A reader that waits like a mutex keeps out all others. So it must stop if other readers have got the lock.
+async fn wait_until_no_writer_is_seen(call: &Call) {
+    let client = &call.request.client;
+    loop {
+        sleep_until(&*client.context.clock, call.now() + LONGEST_SLEEP).await;
+        if let Some(Cause::Nodes(failure)) = client.locks.cause(&call.lock.key)
+            && let FailureReason::Held { by } = &failure.reason
+            && by.as_ref().is_none_or(|value| value.as_bytes() == READERS)
+        {
+            return;
+        }
+    }
+}
+
+/// Continues with an error that waiting can cure.
+async fn try_to_read(
+    call: &Call,
+    reader: &CheckedLock,
+) -> Result<ControlFlow<WonLock, AcquireError>, AcquireError> {
+    use AcquireError::{Held, NoQuorum, NotReady, TooLate};
+    match try_take(call, reader, call.ends_at()).await {
+        Err(error @ (Held(_) | NoQuorum(_) | NotReady { .. } | TooLate(_))) => Ok(Continue(error)),
+        result => result.map(Break),
+    }
+}
+
+/// Returns what the first caller of this client has seen of the lock, or else of the gate.
+fn local_error(call: &Call) -> Option<AcquireError> {
+    call.request.local_error(&call.lock.key).or_else(|| call.request.local_error(&call.lock.key.gate()))
+}
+
+async fn take_gate(call: &Call) -> Result<WonLock, AcquireError> {
+    take(call, &gate(call)).await.map_err(|error| match &error {
+        // The local caller that has the gate may itself wait for the lock.
+        AcquireError::Held(held) if held.is_local() => local_error(call).unwrap_or(error),
+        _ => error,
+    })
+}
+
+fn gate(Call { request, lock, .. }: &Call) -> CheckedLock {
+    // The limits of a hold count from the acquisition of the lock, not of its gate.
+    let config = LockConfig {
+        renewal: Renewal::WhileHeld,
+        hold_at_most: Duration::MAX,
+        hold_at_least: Duration::ZERO,
+        ..LockConfig::clone(&lock.config)
+    };
+    let metadata = if request.access == Access::Read { READER_AT_GATE } else { WRITER_AT_GATE };
+    let signature = Signature::new(&request.client.settings.holder, Some(metadata));
+    CheckedLock { key: lock.key.gate(), signature, config: Arc::new(config), purpose: Purpose::Gate }
 }
 
 fn with_gate(lock: WonLock, gate: WonLock) -> WonLock {

@@ -114,11 +114,6 @@ impl Key {
         [self.namespace(), READERS_MARK, self.resource()]
     }
 
-    /// Returns the name of the local queue of its readers. It is never sent to a node.
-    pub fn queue_of_readers(&self) -> Self {
-        Key::named(self.readers().concat().into(), self.0.namespace)
-    }
-
     /// Returns the lock that orders the readers and writers of this one: `{namespace}:rwlock:{resource}`.
     pub fn gate(&self) -> Self {
         let (start, resource) = self.0.bytes.split_at(self.0.bytes.len() - self.resource().len());

@@ -120,7 +120,7 @@ impl AcquireCall {
             None => AcquireDeadline::Once,
             Some(wait) if self.without_restarts => {
                 let extension_left = self.config.longest_life(self.config.max_ttl);
-                AcquireDeadline::DefaultTimeout { end: now + wait, extension_left }
+                AcquireDeadline::DefaultTimeout { end: now + wait, extension_left, counted: Duration::ZERO }
             }
             Some(wait) => AcquireDeadline::Until(now + wait),
         };

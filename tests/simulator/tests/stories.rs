@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use simulator::protocol::claim::Claim;
 use simulator::protocol::claim::attempt::LockKind;
-use simulator::protocol::claim::retry::AcquireDeadline;
+use simulator::protocol::claim::retry::{AcquireDeadline, RestartWaits};
 use simulator::protocol::event::{Action, Event, FailureReason, Notice, RandomNumbers, Ticket};
 use simulator::protocol::fencing::marker::{SharedConfig, VoteCheck};
 use simulator::protocol::fencing::token::{FencingToken, Proposer};
@@ -67,6 +67,7 @@ fn play(text: &str) -> String {
 
 struct Stage {
     claim: Claim,
+    restart_waits: RestartWaits,
     now: Instant,
     nodes: usize,
     /// The commands that each node has not answered.
@@ -94,7 +95,8 @@ impl Stage {
                         let extension_left =
                             options.ttl + options.drift.allowance(Ttl::from_duration(options.ttl));
                         let end = Instant::from_nanos(0) + length(wait);
-                        deadline = AcquireDeadline::DefaultTimeout { end, extension_left };
+                        deadline =
+                            AcquireDeadline::DefaultTimeout { end, extension_left, counted: Duration::ZERO };
                     }
                     None => deadline = AcquireDeadline::Until(Instant::from_nanos(0) + length(wait)),
                 },
@@ -123,7 +125,16 @@ impl Stage {
             claim = claim.of_kind(LockKind::Fenced(shared_config, Box::new(Proposer::new(0))));
         }
         let now = Instant::from_nanos(0);
-        Stage { claim, now, nodes, asked: Vec::new(), attempts: 0, jitter, tickets: 0 }
+        Stage {
+            claim,
+            restart_waits: RestartWaits::default(),
+            now,
+            nodes,
+            asked: Vec::new(),
+            attempts: 0,
+            jitter,
+            tickets: 0,
+        }
     }
 
     fn perform(&mut self, words: &str) -> Vec<String> {
@@ -156,6 +167,7 @@ impl Stage {
                 RandomNumbers { lease_id: LeaseId(self.attempts), jitter: self.jitter }
             };
             self.claim.handle(self.now, event, &mut draw, &mut actions);
+            self.claim.count_restart_waits(&mut self.restart_waits, self.now);
         }
         self.tell(actions)
     }

@@ -15,15 +15,3 @@ impl Retry {
         }
     }
 }
-
-impl AcquireDeadline {
-    /// When the claim gives up at the latest, including the time in which nodes cannot vote yet.
-    pub fn ends_at_latest(self) -> Instant {
-        match self {
-            AcquireDeadline::DefaultTimeout { end, extension_left } => end + extension_left,
-            AcquireDeadline::Once | AcquireDeadline::OnceUntil(_) | AcquireDeadline::Until(_) => {
-                self.ends_at()
-            }
-        }
-    }
-}

@@ -9,6 +9,7 @@ use super::{ClientIndex, Note, WireId, World};
 use crate::clock::SimulatedClock;
 use crate::mutant::MutantState;
 use crate::protocol::claim::Claim;
+use crate::protocol::claim::retry::RestartWaits;
 use crate::protocol::event::{Action, Event, Notice, Phase, RandomNumbers, Ticket};
 use crate::protocol::restart_check::{RestartCheck, Voters};
 use crate::protocol::session::Session;
@@ -54,6 +55,7 @@ pub(super) struct Wish {
     pub(super) claim: Claim,
     /// When the claim must have given up.
     pub(super) latest: Instant,
+    pub(super) restart_waits: RestartWaits,
     /// The claim has reported that it won the lock.
     pub(super) won: bool,
     /// The caller has received the lock.
@@ -179,6 +181,7 @@ impl World {
             number,
             claim,
             latest,
+            restart_waits: RestartWaits::default(),
             won: false,
             in_hand: false,
             job: None,
@@ -300,6 +303,9 @@ impl World {
                     let mut draw = || draw(&self.scope, client, &mut state.attempts);
                     wish.claim.handle(now, event, &mut draw, &mut actions);
                 }
+            }
+            if wish.claim.gives_up_at() < wish.latest {
+                wish.claim.count_restart_waits(&mut wish.restart_waits, now);
             }
             for action in actions.drain(..) {
                 match action {

@@ -192,6 +192,7 @@ impl NamelessHash for Client {
                 number,
                 claim,
                 latest,
+                restart_waits: _,
                 won,
                 in_hand,
                 job: _,

@@ -1,0 +1,386 @@
+//! One call of a user, from its first poll until the caller has received its locks or an error. For every kind of lock, job and election:
+//!
+//! * **The call ends each wait:** at its deadline, or at the shutdown of the client.
+//! * **The call gives back each lock that the caller has not received.**
+//!
+//! A kind supplies only its *algorithm*: a future that acquires locks. All that it has belongs to this future: places in local queues,
+//! claims, and [won locks](crate::client::claim::won::WonLock). So the call gives everything back by dropping it. That happens if the
+//! algorithm fails, if the caller drops the call, and if the caller *sleeps*: it was woken, and then not polled within its bound. A caller
+//! that is polled again starts the algorithm again, with the same arrival and deadline, and a longer bound.
+
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use crate::client::cause::Cause;
+use crate::client::claim::CheckedLock;
+use crate::client::queue::{Full, Position, Queues};
+use crate::client::request::LockRequest;
+use crate::client::watchdog::Watched;
+use crate::clock::sleep_until;
+use crate::error::{AcquireError, SettingsError};
+use crate::monitoring::AcquireTimer;
+use crate::protocol::claim::retry::AcquireDeadline;
+use crate::protocol::settings::{DEFAULT_ACQUIRE_TIMEOUT, check_acquire_timeout};
+use crate::protocol::time::Instant;
+use crate::protocol::wire::Key;
+use crate::sync::{OnDrop, lock, try_lock};
+
+/// With the interval of the watchdog, a sleeping caller delays the others by at most a second, like a paused process.
+const FIRST_BOUND: Duration = Duration::from_millis(500);
+
+pub(crate) struct Call {
+    pub(crate) request: Arc<LockRequest>,
+    /// The lock of `request`. Its key names the call in spans and errors.
+    pub(crate) lock: CheckedLock,
+    /// Orders the calls of a client by their arrival.
+    number: u64,
+    deadline: AcquireDeadline,
+    state: Mutex<CallState>,
+}
+
+struct CallState {
+    /// The arrival, or the last turn of this client at a lock that the call has waited for.
+    waits_since: Instant,
+    /// For how long the caller may sleep.
+    bound: Duration,
+    activity: Activity,
+    caller: Option<Waker>,
+    /// The algorithm has had a turn, so others may be waiting for it.
+    has_had_turn: bool,
+    /// A call that starts again is not refused by `max_waiters`.
+    has_slept: bool,
+    /// Why the call had no lock yet when it was found asleep.
+    error: Option<AcquireError>,
+}
+
+#[derive(Clone, Copy)]
+enum Activity {
+    Polled,
+    Woken,
+    /// The watchdog has seen that it is woken. The bound counts from then, so a stall of the whole runtime is no sleep.
+    Overdue {
+        since: Instant,
+    },
+    /// The algorithm is dropped.
+    Asleep {
+        since: Instant,
+    },
+}
+
+impl Call {
+    /// A call that waits for the `acquire_timeout` of the request.
+    pub(crate) fn waiting(request: &Arc<LockRequest>) -> Result<Arc<Call>, SettingsError> {
+        let (client, now) = (&request.client, request.now());
+        let deadline = match request.acquire_timeout {
+            Some(timeout) => {
+                check_acquire_timeout(timeout).map(|()| AcquireDeadline::Until(now + timeout))?
+            }
+            // Restarted nodes can vote again after the longest life of a key.
+            None => AcquireDeadline::DefaultTimeout {
+                end: now + DEFAULT_ACQUIRE_TIMEOUT,
+                extension_left: client.config().longest_life(client.config().max_ttl),
+                counted: lock(&client.context.restart_waits).total_at(now),
+            },
+        };
+        Call::new(request, deadline, now)
+    }
+
+    /// A call that does not wait for a holder.
+    pub(crate) fn trying(request: &Arc<LockRequest>) -> Result<Arc<Call>, SettingsError> {
+        Call::new(request, AcquireDeadline::Once, request.now())
+    }
+
+    fn new(
+        request: &Arc<LockRequest>,
+        deadline: AcquireDeadline,
+        now: Instant,
+    ) -> Result<Arc<Call>, SettingsError> {
+        let state = Mutex::new(CallState::new(now, FIRST_BOUND));
+        let number = request.client.claims.next_number();
+        Ok(Arc::new(Call { request: request.clone(), lock: request.check()?, number, deadline, state }))
+    }
+
+    /// Waits until restarted nodes can vote, for a call that runs no claim meanwhile. Returns `false` at once if that is too late.
+    pub(crate) async fn wait_for_restarts(&self, ready_in: Duration) -> bool {
+        let (context, now) = (&self.request.client.context, self.now());
+        let is_in_time = now + ready_in < self.deadline.ends_at_latest();
+        if is_in_time {
+            lock(&context.restart_waits).record(now, now + ready_in);
+            sleep_until(&*context.clock, now + ready_in).await;
+        }
+        is_in_time
+    }
+
+    /// The next call of a caller that goes on waiting after a timeout. It keeps its places and its bound.
+    pub(crate) fn continued(&self, timeout: Duration) -> Arc<Call> {
+        let CallState { waits_since, bound, .. } = *lock(&self.state);
+        let (deadline, state) =
+            (AcquireDeadline::Until(self.now() + timeout), CallState::new(waits_since, bound));
+        let Call { request, lock, number, .. } = self;
+        Arc::new(Call {
+            request: request.clone(),
+            lock: lock.clone(),
+            number: *number,
+            deadline,
+            state: state.into(),
+        })
+    }
+
+    /// Runs an algorithm, and measures how long it takes. The caller has received what this returns.
+    pub(crate) async fn run<T, F>(
+        self: Arc<Self>,
+        algorithm: impl Fn(Arc<Call>) -> F,
+    ) -> Result<T, AcquireError>
+    where
+        F: Future<Output = Result<T, AcquireError>> + Send + 'static,
+    {
+        let LockRequest { client, group, .. } = &*self.request;
+        let timer = AcquireTimer::begin(&self.lock.key, group, &client.known_groups);
+        let run = async {
+            loop {
+                match self.drive(Box::pin(algorithm(self.clone()))).await {
+                    Some(result) => return result,
+                    None => self.start_again()?,
+                }
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            () = client.closed() => Err(AcquireError::Closed),
+            result = run => result,
+        };
+        timer.end(result.as_ref().err().map_or("acquired", AcquireError::name));
+        result
+    }
+
+    /// Polls the algorithm. Returns `None` if the watchdog has dropped it.
+    async fn drive<F: Future + Send + 'static>(
+        self: &Arc<Self>,
+        algorithm: Pin<Box<F>>,
+    ) -> Option<F::Output> {
+        let (client, waker) = (&self.request.client, Waker::from(self.clone()));
+        let running = Arc::new(Running { call: self.clone(), algorithm: Mutex::new(Some(algorithm)) });
+        let mut watched = None;
+        // The watchdog may have a reference, but a drop must take effect before it returns.
+        let _drop = OnDrop::new(|| *lock(&running.algorithm) = None);
+        poll_fn(|context| {
+            let Some(algorithm) = &mut *lock(&running.algorithm) else { return Poll::Ready(None) };
+            let mut state = lock(&self.state);
+            (state.activity, state.caller) = (Activity::Polled, Some(context.waker().clone()));
+            drop(state);
+            let polled = algorithm.as_mut().poll(&mut Context::from_waker(&waker));
+            if polled.is_pending() && watched.is_none() {
+                client.watchdog.insert(self.number, running.clone(), &client.context);
+                watched = Some(OnDrop::new(|| client.watchdog.remove(self.number)));
+            }
+            polled.map(Some)
+        })
+        .await
+    }
+
+    /// Fails if the call is over. A try has no deadline, so it ends if the longest bound was too short.
+    fn start_again(&self) -> Result<(), AcquireError> {
+        let (now, is_over) = (self.now(), self.is_over());
+        let max_bound = self.lock.config.ttl.as_duration().max(FIRST_BOUND);
+        let mut state = lock(&self.state);
+        let Activity::Asleep { since } = state.activity else {
+            unreachable!("only a sleeper loses its algorithm")
+        };
+        if is_over || (self.deadline == AcquireDeadline::Once && state.has_slept && state.bound == max_bound)
+        {
+            return Err(state.error.take().unwrap_or_else(|| self.no_answer()));
+        }
+        let bound = now.since(since).saturating_mul(2).min(max_bound);
+        *state = CallState { has_slept: true, ..CallState::new(state.waits_since, bound) };
+        drop(state);
+        debug!(key = ?self.lock.key, ?bound, "call starts again, because its future was not polled");
+        Ok(())
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.request.now()
+    }
+
+    /// The default timeout stands still while the client waits for restarted nodes, so a later result can be later.
+    pub(crate) fn deadline(&self) -> AcquireDeadline {
+        let mut deadline = self.deadline;
+        if matches!(deadline, AcquireDeadline::DefaultTimeout { .. }) {
+            deadline.extend_for_restarts(&lock(&self.request.client.context.restart_waits));
+        }
+        deadline
+    }
+
+    pub(crate) fn ends_at(&self) -> Instant {
+        self.deadline().ends_at()
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.now() >= self.ends_at()
+    }
+
+    /// Waits for `future` until the deadline. `why` returns what keeps the call from its lock, if that is known.
+    pub(crate) async fn wait<T>(
+        &self,
+        why: impl Fn() -> Option<AcquireError>,
+        future: impl Future<Output = T>,
+    ) -> Result<T, AcquireError> {
+        let mut future = pin!(self.explained(&why, future));
+        while !self.is_over() {
+            tokio::select! {
+                biased;
+                () = sleep_until(&*self.request.client.context.clock, self.ends_at()) => {}
+                output = &mut future => return Ok(output),
+            }
+        }
+        Err(why().unwrap_or_else(|| self.no_answer()))
+    }
+
+    /// If the caller falls asleep during `future`, and is polled again after its deadline, `why` is its error. An inner
+    /// reason replaces an outer one.
+    pub(crate) async fn explained<T>(
+        &self,
+        why: impl Fn() -> Option<AcquireError>,
+        future: impl Future<Output = T>,
+    ) -> T {
+        let future = pin!(future);
+        let _explain = OnDrop::new(|| {
+            if let Some(error) = self.is_asleep().then(why).flatten() {
+                lock(&self.state).error = Some(error);
+            }
+        });
+        future.await
+    }
+
+    pub(crate) fn is_asleep(&self) -> bool {
+        matches!(lock(&self.state).activity, Activity::Asleep { .. })
+    }
+
+    fn no_answer(&self) -> AcquireError {
+        Cause::no_answer(&self.lock.config, self.now()).into_error(&self.lock.key, self.now())
+    }
+
+    /// Takes the place of this call in a local queue.
+    pub(crate) fn join<S: Default>(&self, queues: &Arc<Queues<S>>, key: &Key) -> Position<S> {
+        queues.join(key, self.number)
+    }
+
+    /// Waits for the turn of a position until the deadline. Fails at once if `max_waiters` callers are already waiting.
+    pub(crate) async fn wait_for_turn<S: Default>(
+        &self,
+        position: &mut Position<S>,
+        max_waiters: usize,
+        why: impl Fn() -> Option<AcquireError>,
+    ) -> Result<(), AcquireError> {
+        let max_waiters = if lock(&self.state).has_slept { usize::MAX } else { max_waiters };
+        let turn = self.wait(why, position.wait_for_turn(max_waiters)).await?;
+        turn.map_err(|Full| AcquireError::Full { max_waiters: self.request.max_waiters })
+    }
+
+    /// The call begins to use its turn. Returns its place in the wait lists of the nodes.
+    pub(crate) fn begin_turn<S: Default>(&self, position: &Position<S>) -> Instant {
+        let turns = position.with_queue(|queue| queue.turns);
+        let mut state = lock(&self.state);
+        (state.has_had_turn, state.waits_since) = (true, turns.waits_since(state.waits_since));
+        state.waits_since
+    }
+}
+
+impl CallState {
+    fn new(waits_since: Instant, bound: Duration) -> Self {
+        let activity = Activity::Polled;
+        CallState {
+            waits_since,
+            bound,
+            activity,
+            caller: None,
+            has_had_turn: false,
+            has_slept: false,
+            error: None,
+        }
+    }
+}
+
+/// The algorithm wakes its caller through the call.
+impl Wake for Call {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        let mut state = lock(&self.state);
+        if matches!(state.activity, Activity::Polled) {
+            state.activity = Activity::Woken;
+        }
+        let caller = state.caller.take();
+        drop(state);
+        caller.into_iter().for_each(Waker::wake);
+    }
+}
+
+struct Running<F> {
+    call: Arc<Call>,
+    /// Locked while it is polled or dropped.
+    algorithm: Mutex<Option<Pin<Box<F>>>>,
+}
+
+impl<F: Send> Watched for Running<F> {
+    fn check(&self, now: Instant, is_thorough: bool) -> bool {
+        let (call, Some(mut algorithm)) = (&self.call, try_lock(&self.algorithm)) else { return false };
+        let mut state = lock(&call.state);
+        match state.activity {
+            Activity::Polled if !state.has_had_turn && !is_thorough => {}
+            // A healthy waiter is not polled either, until it is woken. And the timers of a blocked runtime do not wake it.
+            Activity::Polled | Activity::Woken => {
+                state.activity = Activity::Overdue { since: now };
+                drop((state, algorithm));
+                call.wake_by_ref();
+            }
+            Activity::Overdue { since }
+                if now >= since + state.bound || call.is_over() || call.request.client.is_closed() =>
+            {
+                state.activity = Activity::Asleep { since };
+                drop(state);
+                *algorithm = None;
+                return true;
+            }
+            Activity::Overdue { .. } | Activity::Asleep { .. } => {}
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::MemoryNodes;
+
+    /// Guarantee: Limited wait
+    #[tokio::test(start_paused = true)]
+    async fn restarts_extend_only_the_default_timeout() {
+        const ASKED: Duration = Duration::from_secs(7);
+        let nodes = MemoryNodes::new(1);
+        let (silent, asking) =
+            (nodes.redlock(), nodes.builder().acquire_timeout(ASKED).connect_lazy().expect("good"));
+        let now = silent.client.context.clock.now();
+        let calls = [
+            // The longest ttl, and what a slow clock adds.
+            (silent.mutex("a"), DEFAULT_ACQUIRE_TIMEOUT + Duration::from_millis(10_102)),
+            (silent.mutex("a").acquire_timeout(ASKED), ASKED),
+            (silent.mutex("a").acquire_timeout(DEFAULT_ACQUIRE_TIMEOUT), DEFAULT_ACQUIRE_TIMEOUT),
+            (silent.mutex("a").wait_forever(), Duration::MAX),
+            (asking.mutex("a"), ASKED),
+        ];
+        let calls =
+            calls.map(|(mutex, timeout)| (Call::waiting(&mutex.request).expect("valid settings"), timeout));
+        for client in [&silent, &asking] {
+            lock(&client.client.context.restart_waits).record(now, now + Duration::from_secs(60));
+        }
+        for (call, timeout) in calls {
+            assert_eq!(call.ends_at(), now + timeout);
+        }
+        assert!(Call::waiting(&silent.mutex("a").acquire_timeout(Duration::ZERO).request).is_err());
+    }
+}

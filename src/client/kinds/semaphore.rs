@@ -1,0 +1,283 @@
+//! At most N holders at the same time. Each permit is an ordinary lock, so all guarantees of a lock apply to it.
+//!
+//! `acquire` takes these steps:
+//!
+//! 1. **Try.** It tries one permit. If this fails, it asks the nodes which permits are free, and tries those. While permits are free, the callers of
+//!    one client do not wait for each other.
+//! 2. **Wait in the local queue.** If all permits are held, only one caller of each client waits at the nodes.
+//! 3. **Wait for all permits at once,** with a claim for each, and keep the first one. The next local caller continues the other claims. So
+//!    a job does not cost N new claims, and permits that become free together are acquired together. The last caller rolls them back.
+
+use std::sync::Arc;
+
+use futures::future::{FutureExt, join_all};
+use futures::stream::{FuturesUnordered, StreamExt};
+
+use crate::client::call::Call;
+use crate::client::cause::Cause;
+use crate::client::claim::CheckedLock;
+use crate::client::claim::won::WonLock;
+use crate::client::kinds::mutex::{Turn, claim, enter_if_free, wait_for_cause};
+use crate::client::lanes::PermitClaims;
+use crate::client::queue::Position;
+use crate::client::request::LockRequest;
+use crate::error::{AcquireError, Held};
+use crate::protocol::claim::holder::HolderStatus;
+use crate::protocol::claim::retry::AcquireDeadline;
+use crate::protocol::round::Round;
+use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, Key};
+use crate::sync::lock;
+
+/// If the nodes show a free permit, but another client is faster, the call tries the next one. After this many tries, it treats all permits as held.
+const MAX_TRIES: usize = 8;
+
+/// After a failed try, a caller that can wait asks about this number of permits. If all are held, it waits, which also finds free ones.
+/// Otherwise, a burst of N callers would send N² commands.
+const SAMPLE_SIZE: usize = 16;
+
+#[derive(Clone)]
+pub(crate) struct Permits {
+    pub(crate) name: Arc<[u8]>,
+    pub(crate) count: usize,
+}
+
+impl Permits {
+    /// The name of the lock of a permit. The number comes last, so two semaphores never have the same lock.
+    pub(crate) fn resource(&self, permit: &str) -> Vec<u8> {
+        [b"semaphore:", &*self.name, b":", permit.as_bytes()].concat()
+    }
+
+    /// Returns the lock of a permit, with the settings of `all`. `index` begins at 0.
+    pub(crate) fn lock(&self, namespace: &str, all: &CheckedLock, index: usize) -> CheckedLock {
+        CheckedLock { key: Key::of_lock(namespace, &self.resource(&(index + 1).to_string())), ..all.clone() }
+    }
+
+    fn locks(&self, call: &Call) -> impl Iterator<Item = CheckedLock> {
+        (0..self.count).map(|index| self.lock(&call.request.namespace, &call.lock, index))
+    }
+
+    pub(crate) async fn acquire(self, call: Arc<Call>) -> Result<WonLock, AcquireError> {
+        let (queues, key, max_waiters) =
+            (&call.request.client.permits, &call.lock.key, call.request.max_waiters);
+        // A caller that tries a permit needs round trips, and one that finds none to try does not. So it takes its place first.
+        let mut waiter = Waiter { call: &call, position: call.join(queues, key), claims: None };
+        let mut failure = None;
+        if !queues.is_taken(key) {
+            match self.try_permits(&call).await {
+                Ok(won) => return Ok(won),
+                Err(error) => failure = error,
+            }
+        }
+        if max_waiters == 0 {
+            let error = match failure {
+                None | Some(AcquireError::Held(_)) => why_none_is_free(&call, self.local_causes(&call).await),
+                Some(error) => error,
+            };
+            return Err(if is_held(&error) { AcquireError::Full { max_waiters } } else { error });
+        }
+        // The caller whose turn it is waits, too, so one caller less can wait for its turn.
+        let why = || self.why(&call, failure.as_ref());
+        call.wait_for_turn(&mut waiter.position, max_waiters - 1, why).await?;
+        let since = call.begin_turn(&waiter.position);
+        let inherited = waiter.position.with_queue(|queue| queue.shared.take());
+        if inherited.as_ref().is_some_and(|claims| !claims.serve(&call, self.count)) {
+            // What they have seen ends with them.
+            failure = self.why(&call, failure.as_ref());
+        }
+        let claims = match inherited.filter(|claims| claims.serve(&call, self.count)) {
+            Some(claims) => waiter.claims.insert(claims.continued(&call.request, since)),
+            None => {
+                waiter.claims.insert(PermitClaims::begin(&call.request, self.locks(&call).collect(), since))
+            }
+        };
+        while let Some((index, result)) =
+            call.wait(|| self.why(&call, failure.as_ref()), claims.running.next()).await?
+        {
+            match result {
+                // The permit has expired before a caller polled its claim.
+                Err(AcquireError::TooLate(_)) => claims.start(&call.request, index, since, false),
+                Err(error) => {
+                    claims.ended.push(index);
+                    failure = Some(error);
+                }
+                Ok(won) => {
+                    claims.ended.push(index);
+                    waiter.position.with_queue(|queue| queue.turns.end_turn(call.now()));
+                    return Ok(won);
+                }
+            }
+        }
+        Err(failure.expect("each claim has failed"))
+    }
+
+    pub(crate) async fn try_acquire(self, call: Arc<Call>) -> Result<WonLock, AcquireError> {
+        loop {
+            let has_tried = match self.try_permits(&call).await {
+                Err(None) => false,
+                Err(Some(AcquireError::Held(_))) => true,
+                Err(Some(error)) => return Err(error),
+                Ok(won) => return Ok(won),
+            };
+            let causes = self.local_causes(&call).await;
+            // Callers that give up before a slow quorum answers have shown nothing about their permits.
+            if has_tried || causes.len() == self.count {
+                return Err(why_none_is_free(&call, causes));
+            }
+        }
+    }
+
+    /// Tries free permits until it has one, or until all are held. Fails with `None` if there was no permit to try.
+    async fn try_permits(&self, call: &Call) -> Result<WonLock, Option<AcquireError>> {
+        let LockRequest { client, namespace, max_waiters, .. } = &*call.request;
+        // Clients begin with different permits. Otherwise, they would all compete for the first one.
+        let begin = client.context.entropy.draw().jitter % self.count as u64;
+        let begin = usize::try_from(begin).expect("less than the number of permits");
+        let permits =
+            || (begin..self.count).chain(0..begin).map(|index| self.lock(namespace, &call.lock, index));
+        let is_try = call.deadline() == AcquireDeadline::Once;
+        let enter = |permit: CheckedLock| {
+            // As for a mutex, only `try_acquire` overtakes a client that was just notified.
+            let position =
+                if is_try { client.locks.try_enter(&permit.key) } else { enter_if_free(call, &permit) };
+            Some((permit, position?))
+        };
+        let sample_size = if !is_try && *max_waiters == usize::MAX { SAMPLE_SIZE } else { self.count };
+        let (mut next, mut failure) = (permits().find_map(enter), None);
+        let mut tried = Vec::new();
+        for tries in 1..=MAX_TRIES {
+            let Some((permit, position)) = next.take() else { break };
+            match claim(call, &permit, AcquireDeadline::OnceUntil(call.ends_at()), position).await {
+                Err(held @ AcquireError::Held(_)) => failure = Some(held),
+                result => return result.map_err(Some),
+            }
+            tried.push(permit.key);
+            if tries < MAX_TRIES {
+                // A permit that a dead key blocks has no holder, so it always looks free.
+                let others = permits().filter(|CheckedLock { key, .. }| {
+                    !client.locks.is_taken(key) && tried.iter().filter(|other| *other == key).count() < 2
+                });
+                next = find_free(call, others.take(sample_size)).await.into_iter().find_map(enter);
+            }
+        }
+        Err(failure)
+    }
+
+    /// Returns what the local callers see, for each permit that has one.
+    async fn local_causes(&self, call: &Call) -> Vec<Cause> {
+        let permits: Vec<_> = self.locks(call).collect();
+        let causes = permits.iter().map(|permit| wait_for_cause(call, permit, call.ends_at()));
+        join_all(causes).await.into_iter().flatten().collect()
+    }
+
+    /// Returns what the local callers of the permits see now, or else what this call has seen `last`. A refusal stays, because its claim
+    /// has ended.
+    fn why(&self, call: &Call, last: Option<&AcquireError>) -> Option<AcquireError> {
+        let causes = self.locks(call).filter_map(|permit| call.request.client.locks.cause(&permit.key));
+        match last {
+            Some(AcquireError::Refused(_)) => last.map(AcquireError::duplicate),
+            _ => most_telling(call, causes).or_else(|| last.map(AcquireError::duplicate)),
+        }
+    }
+}
+
+/// Asks the nodes about these permits at the same time. Returns those that no client holds, and those whose state is unknown: an attempt
+/// then shows the reason.
+async fn find_free(call: &Call, permits: impl Iterator<Item = CheckedLock>) -> Vec<CheckedLock> {
+    let context = &call.request.client.context;
+    let asked = permits.map(|permit| async move {
+        let CheckedLock { key, config, .. } = &permit;
+        let status = |round: &Round| HolderStatus::of(round, config.quorum);
+        let question = |_| Command::Inspect { key: key.clone() };
+        let is_known = |round: &Round| status(round) != HolderStatus::Pending;
+        let round = context.ask_until(config, question, is_known).await;
+        (!matches!(status(&round), HolderStatus::Held { .. })).then_some(permit)
+    });
+    call.wait(|| None, join_all(asked)).await.into_iter().flatten().flatten().collect()
+}
+
+/// A call in the local queue of a semaphore.
+struct Waiter<'a> {
+    call: &'a Call,
+    position: Position<Option<PermitClaims>>,
+    /// `Some` during its turn.
+    claims: Option<PermitClaims>,
+}
+
+/// The next caller continues the claims. But they may have won permits, so they end if a caller sleeps.
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        if self.call.is_asleep() {
+            self.claims = None;
+        } else if self.claims.is_none() {
+            return;
+        }
+        let _ended =
+            self.position.with_queue(|queue| std::mem::replace(&mut queue.shared, self.claims.take()));
+    }
+}
+
+impl PermitClaims {
+    fn begin(request: &Arc<LockRequest>, permits: Vec<CheckedLock>, since: Instant) -> Self {
+        let group = request.group.clone();
+        let claims = PermitClaims { permits, group, running: FuturesUnordered::new(), ended: Vec::new() };
+        (0..claims.permits.len()).for_each(|index| claims.start(request, index, since, true));
+        claims
+    }
+
+    /// Returns whether the claims have the settings of this call.
+    fn serve(&self, call: &Call, count: usize) -> bool {
+        let CheckedLock { signature, config, .. } = &self.permits[0];
+        (self.permits.len(), &self.group, signature, config)
+            == (count, &call.request.group, &call.lock.signature, &call.lock.config)
+    }
+
+    /// The place in the wait lists belonged to the former caller. Changing it costs a command for each permit of another client. Without
+    /// that, this client would get all of them before a client that has waited longer than this caller.
+    fn continued(mut self, request: &Arc<LockRequest>, since: Instant) -> Self {
+        let waiting: Vec<_> = {
+            let waiting = lock(&request.client.claims.waiting);
+            self.permits.iter().filter_map(|permit| waiting.get(&permit.key)?.upgrade()).collect()
+        };
+        waiting.iter().for_each(|claim| claim.requeue(since));
+        std::mem::take(&mut self.ended)
+            .into_iter()
+            .for_each(|index| self.start(request, index, since, false));
+        self
+    }
+
+    /// The claim serves several calls, so it has no deadline.
+    fn start(&self, request: &Arc<LockRequest>, index: usize, waits_since: Instant, is_held: bool) {
+        let (request, permit) = (request.clone(), self.permits[index].clone());
+        let claim = async move {
+            let client = &request.client;
+            let turn = match client.locks.try_enter(&permit.key) {
+                Some(position) => Turn { position, waits_since, is_held },
+                // A caller of this client holds the permit, and hands it over.
+                None => {
+                    let mut position = client.locks.join(&permit.key, client.claims.next_number());
+                    position.wait_for_turn(usize::MAX).await.expect("there is no limit");
+                    Turn { position, waits_since, is_held: false }
+                }
+            };
+            turn.claim(&request, &permit, AcquireDeadline::Until(Instant::NEVER), None).await
+        };
+        self.running.push(Box::pin(claim.map(move |result| (index, result))));
+    }
+}
+
+fn is_held(error: &AcquireError) -> bool {
+    matches!(error, AcquireError::Held(_))
+}
+
+/// Other local callers hold the permits that a try has skipped, or ask for them. "All permits are held" is only true if none of these
+/// callers sees another problem.
+fn why_none_is_free(call: &Call, causes: Vec<Cause>) -> AcquireError {
+    most_telling(call, causes).unwrap_or_else(|| AcquireError::Held(Box::new(Held::locally(&call.lock.key))))
+}
+
+/// Prefers a problem to a held permit, and the replies of the nodes to a local holder.
+fn most_telling(call: &Call, causes: impl IntoIterator<Item = Cause>) -> Option<AcquireError> {
+    let errors = causes.into_iter().map(|cause| cause.into_error(&call.lock.key, call.now()));
+    errors.min_by_key(|error| (is_held(error), error.report().is_none()))
+}

@@ -1,0 +1,25 @@
+//! What the callers in the local queues of readers and of semaphores leave for the next one. `kinds/` uses it.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+
+use crate::client::claim::CheckedLock;
+use crate::client::claim::won::WonLock;
+use crate::error::AcquireError;
+
+/// Admits the waiting readers whose number is smaller.
+#[derive(Default)]
+pub(crate) struct Admission {
+    pub(super) below: u64,
+}
+
+/// A claim for each permit of a semaphore. A drop rolls them back.
+pub(crate) struct PermitClaims {
+    pub(super) permits: Vec<CheckedLock>,
+    pub(super) group: Arc<str>,
+    /// Each returns the index of its permit.
+    pub(super) running: FuturesUnordered<BoxFuture<'static, (usize, Result<WonLock, AcquireError>)>>,
+    pub(super) ended: Vec<usize>,
+}

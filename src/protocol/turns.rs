@@ -1,0 +1,197 @@
+//! How a client with several callers shares one lock with other clients. None of this affects safety.
+//!
+//! **Place.** The place of a client in the wait lists counts from the arrival of its first waiting caller, or from its last turn if that is
+//! later. So callers that give up do not send it to the back, and a backlog does not keep it at the front.
+//!
+//! **Hand-off.** A release hands the lock over to the next local caller, and the nodes notify no other client. If other clients are waiting,
+//! such a series ends after `MAX_HAND_OFFS` hand-offs or after `MAX_SERIES`. Then the nodes notify one of them.
+//!
+//! **Yield.** After a release that has notified a waiter, a client that wants the lock again yields for about one of its own round trips.
+//! That is too short for a waiter that is further from the nodes. So a client that has been busy with the lock for `MAX_BUSY_TIME` yields
+//! for up to `LONG_YIELD`. The release of the other client ends this early. The waiter may be paused, or may have come and gone unseen.
+//! After such a yield in vain, the busy time starts again, which limits the cost.
+
+use std::time::Duration;
+
+use super::time::Instant;
+
+/// The maximum number of hand-offs in a row while other clients wait.
+const MAX_HAND_OFFS: u32 = 16;
+
+/// After this time, there are no more hand-offs while other clients wait. Otherwise they would wait for 16 long jobs.
+const MAX_SERIES: Duration = Duration::from_millis(100);
+
+/// A nearby client that was notified usually acquires the lock within this time.
+pub const SHORT_YIELD: Duration = Duration::from_millis(5);
+
+/// Covers a waiter on another continent. A longer yield would cost too much if the waiter is paused.
+const LONG_YIELD: Duration = Duration::from_millis(200);
+
+const MAX_BUSY_TIME: Duration = Duration::from_secs(1);
+
+/// What a client remembers about its use of one lock.
+#[derive(Clone, Copy)]
+pub struct Turns {
+    /// When the last turn of this client ended.
+    last_turn: Option<Instant>,
+    /// The hand-offs since the nodes last notified another client.
+    series: Option<Series>,
+    /// Other clients wait for the lock, according to the last release.
+    others_wait: bool,
+    waiters: Waiters,
+    /// The *busy time* since then is the time with local callers, minus the time without.
+    busy_since: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct Series {
+    began: Instant,
+    hand_offs: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waiters {
+    NeverSeen,
+    /// A release has reported a waiter, which may not have had its turn.
+    Waiting,
+    Served,
+}
+
+/// The [`Turns`] of a contended lock that has no local callers at the moment.
+pub struct IdleTurns {
+    turns: Turns,
+    since: Instant,
+    until: Instant,
+}
+
+impl Turns {
+    pub fn new(now: Instant) -> Self {
+        Turns {
+            last_turn: None,
+            series: None,
+            others_wait: false,
+            waiters: Waiters::NeverSeen,
+            busy_since: now,
+        }
+    }
+
+    /// Returns the place in the wait lists, if the first waiting caller came at `arrival`.
+    pub fn waits_since(&self, arrival: Instant) -> Instant {
+        self.last_turn.map_or(arrival, |last_turn| last_turn.max(arrival))
+    }
+
+    pub fn end_turn(&mut self, now: Instant) {
+        self.last_turn = Some(now);
+    }
+
+    /// Ends a turn by a release. Returns whether the next local caller goes first, without a notification to other clients.
+    pub fn decide_hand_off(&mut self, has_next_caller: bool, now: Instant) -> bool {
+        self.end_turn(now);
+        let Series { began, hand_offs } = self.series.unwrap_or(Series { began: now, hand_offs: 0 });
+        let is_within_limits = hand_offs < MAX_HAND_OFFS && now.since(began) < MAX_SERIES;
+        let hands_off = has_next_caller && (!self.others_wait || is_within_limits);
+        self.series = hands_off.then_some(Series { began, hand_offs: hand_offs.saturating_add(1) });
+        hands_off
+    }
+
+    /// Ends a turn by a loss. No release reports whether other clients wait, so they go first.
+    pub fn end_by_loss(&mut self, now: Instant) {
+        self.end_turn(now);
+        (self.others_wait, self.series) = (true, None);
+    }
+
+    /// Returns whether the last release has notified no other client, because a local caller was next.
+    pub fn has_handed_off(&self) -> bool {
+        self.series.is_some()
+    }
+
+    /// Stores whether other clients wait, as reported by a release.
+    pub fn record_waiters(&mut self, others_wait: bool) {
+        self.others_wait = others_wait;
+        if others_wait {
+            self.waiters = Waiters::Waiting;
+        }
+    }
+
+    /// Returns `Some` if the nodes have just notified another client, which goes first: for a round trip, and at least for this time.
+    pub fn yield_time(&self, now: Instant) -> Option<Duration> {
+        let time = if self.yields_long(now) { LONG_YIELD } else { Duration::ZERO };
+        (self.others_wait && !self.has_handed_off()).then_some(time)
+    }
+
+    fn yields_long(&self, now: Instant) -> bool {
+        self.waiters == Waiters::Waiting && now.since(self.busy_since) >= MAX_BUSY_TIME
+    }
+
+    /// A caller that has yielded got the lock. `has_met_others` is whether another client came first.
+    pub fn record_yield(&mut self, yielded_for: Duration, has_met_others: bool, now: Instant) {
+        if has_met_others {
+            self.waiters = Waiters::Served;
+        } else if !yielded_for.is_zero() {
+            (self.waiters, self.busy_since) = (Waiters::Served, now);
+        }
+    }
+
+    /// The last local caller has left. Returns `None` if there is nothing to remember.
+    pub fn pause(self, now: Instant) -> Option<IdleTurns> {
+        let lifetime = match self.waiters {
+            Waiters::NeverSeen => self.others_wait.then_some(SHORT_YIELD)?,
+            Waiters::Waiting | Waiters::Served => now.since(self.busy_since).clamp(SHORT_YIELD, LONG_YIELD),
+        };
+        Some(IdleTurns { turns: self, since: now, until: now + lifetime })
+    }
+}
+
+impl IdleTurns {
+    /// A local caller comes. Returns `None` if the pause was so long that nothing of the past counts.
+    pub fn resume(&self, now: Instant) -> Option<Turns> {
+        let pause = now.since(self.since);
+        let mut turns =
+            Turns { series: None, busy_since: (self.turns.busy_since + pause * 2).min(now), ..self.turns };
+        turns.others_wait &= pause < SHORT_YIELD || turns.yields_long(now);
+        (now < self.until).then_some(turns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: Instant = Instant::from_nanos(1_000);
+
+    /// Guarantee: Fair share
+    #[test]
+    fn hand_offs_are_limited_while_other_clients_wait() {
+        let mut turns = Turns::new(START);
+        let in_a_row =
+            |turns: &mut Turns| (0..1_000).take_while(|_| turns.decide_hand_off(true, START)).count();
+        assert_eq!(in_a_row(&mut turns), 1_000, "no other client waits");
+        turns.record_waiters(true);
+        assert_eq!(in_a_row(&mut turns), 0, "the limit is exceeded");
+        assert!(turns.yield_time(START).is_some());
+        assert_eq!(in_a_row(&mut turns), MAX_HAND_OFFS as usize);
+        assert!(turns.decide_hand_off(true, START));
+        assert_eq!(turns.yield_time(START), None, "after a hand-off, the next caller goes first");
+        assert!(!turns.decide_hand_off(true, START + MAX_SERIES));
+    }
+
+    #[test]
+    fn returning_client_yields_for_a_moment_only() {
+        let mut turns = Turns::new(START);
+        turns.record_waiters(true);
+        let idle = turns.pause(START).expect("a contended lock");
+        for (back_after, yields) in [(Duration::ZERO, true), (SHORT_YIELD, false)] {
+            let now = START + back_after;
+            assert_eq!(idle.resume(now).and_then(|turns| turns.yield_time(now)).is_some(), yields);
+        }
+    }
+
+    #[test]
+    fn place_counts_from_the_arrival_or_the_last_turn() {
+        let (mut turns, later) = (Turns::new(START + MAX_SERIES), START + MAX_BUSY_TIME);
+        assert_eq!(turns.waits_since(START), START);
+        turns.decide_hand_off(false, later);
+        assert_eq!(turns.waits_since(START), later);
+        assert_eq!(turns.waits_since(later + MAX_SERIES), later + MAX_SERIES);
+    }
+}
