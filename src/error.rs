@@ -63,7 +63,7 @@ pub enum AcquireError {
         report: Box<Report>,
     },
     /// A majority granted the lock, but so late that it had already expired. The network, the nodes or this process are too slow for
-    /// this ttl, or the future was not polled. A call that waits tries again until its timeout.
+    /// this ttl. Or the future was not polled, so the lock was given back. A call that waits tries again until its timeout.
     #[error(fmt = too_late)]
     TooLate(Box<Report>),
     /// Too many callers of this client already wait for the resource: see [`max_waiters`](crate::Mutex::max_waiters).
@@ -443,7 +443,7 @@ fn not_ready(ready_in: &Duration, report: &Report, f: &mut fmt::Formatter<'_>) -
 fn too_late(report: &Report, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     with_report(
         f,
-        "the lock expired before the call could return it, because the nodes answered late or its future was not polled: check the network and this process, or raise max_ttl in all clients and then the ttl",
+        "the lock ended before the call could return it, because the nodes answered late or its future was not polled: check the network and this process, or raise max_ttl in all clients and then the ttl",
         Some(report),
     )
 }

@@ -28,7 +28,8 @@ macro_rules! setters {
 
             /// How long [`acquire`](Self::acquire) and [`run`](Self::run) wait for the lock: 30 s by default.
             ///
-            /// The default timeout becomes longer by up to one [`max_ttl`](crate::RedlockBuilder::max_ttl) if restarted nodes cannot vote yet.
+            /// The default timeout stands still while the client waits for new or restarted nodes, for up to one
+            /// [`max_ttl`](crate::RedlockBuilder::max_ttl).
             #[doc(alias = "wait")]
             pub fn acquire_timeout(self, timeout: Duration) -> Self {
                 self.edit(|request| request.acquire_timeout = Some(timeout))

@@ -60,8 +60,8 @@ macro_rules! verbs {
             ///
             /// # Cancel safety
             ///
-            /// Cancel safe. If the future is dropped, the attempt is rolled back on all nodes. Do not keep the future without polling it: other
-            /// callers of this client then wait until it is polled or dropped.
+            /// Cancel safe. If the future is dropped, the attempt is rolled back on all nodes. If it is woken and then not polled for
+            /// 500 ms, it gives back its turn and the locks that it has not returned yet, and starts again at the next poll.
             ///
             #[doc = example!($example)]
             /// let guard = lock.acquire().await?;

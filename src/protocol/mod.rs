@@ -12,6 +12,7 @@
 //! 7. [`fencing`]: why fencing tokens increase. [`leading`]: how observers find the leader of an election.
 //! 8. [`once`]: when a job runs, and why it does not run again after a success.
 //! 9. [`readers`]: how several readers share a lock.
+//! 10. [`turns`]: how a busy client shares a lock with others.
 //!
 //! # Assumptions
 //!
