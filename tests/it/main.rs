@@ -22,6 +22,7 @@ mod drop;
 mod election;
 mod errors;
 mod examples;
+mod exit;
 mod fairness;
 mod faults;
 mod fenced;

@@ -104,6 +104,14 @@ async fn refused_because(builder: RedlockBuilder, because: &str) {
     assert!(count > nodes.len() / 2, "{because:?} is not said: {error:#}");
 }
 
+/// Starts one server that supports only TLS, and returns it with the builder of a client.
+pub(crate) async fn server_and_builder() -> (Cluster, RedlockBuilder) {
+    let authority = Authority::new("ours");
+    let cluster = cluster(1, &authority, &HERE, &NOT_ASKING).await;
+    let builder = nodes(&cluster, "rediss://127.0.0.1:", |node| node.ca_certificate(authority.pem()));
+    (cluster, builder)
+}
+
 async fn use_lock_in_every_way(redlock: &Redlock, cluster: &Cluster) {
     let guard = redlock.mutex("a").acquire().await.expect("a free lock");
     assert!(redlock.clone().mutex("a").try_acquire().await.expect("a majority").is_none());

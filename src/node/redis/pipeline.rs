@@ -3,7 +3,6 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
@@ -284,7 +283,7 @@ impl CommandPipeline {
                 encode_requests(&mut self.link, &self.notifications, std::slice::from_ref(request), call);
             }
         }
-        self.link.connection.send_what_can_be_sent(&mut Context::from_waker(Waker::noop()));
+        self.link.connection.send_without_runtime();
     }
 }
 

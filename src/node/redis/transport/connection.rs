@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use redis::Value as Wire;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -16,6 +17,10 @@ use tokio::time::Instant as Timer;
 
 /// A byte stream: TCP, a Unix socket or TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {
+    /// Sends `unsent` and all that the stream has buffered, without the I/O driver of the runtime. Removes what it has
+    /// accepted from `unsent`. Fails with `WouldBlock` if the socket is full.
+    fn send_directly(&mut self, unsent: &mut &[u8]) -> io::Result<()>;
+
     /// Ends the stream, and blocks briefly until the peer has read it.
     fn linger(&self);
 }
@@ -31,6 +36,10 @@ const MOST_KEPT: usize = 1024 * 1024;
 const MOST_MESSAGES: usize = 1024 * 1024;
 
 const TOO_MANY_MESSAGES: BadReply = BadReply("sent more than 1 MiB of messages without a reply");
+
+/// How long [`Connection::send_without_runtime`] blocks, over all calls. A limit for each call would let a stalled server delay
+/// the drop of each guard.
+const MAX_BLOCKED: Duration = Duration::from_secs(1);
 
 pub(crate) struct Connection {
     stream: Box<dyn Stream>,
@@ -49,6 +58,8 @@ pub(crate) struct Connection {
     pieces: usize,
     /// The number of bytes that were read since the last yield.
     read_in_a_row: usize,
+    /// See [`MAX_BLOCKED`].
+    blocked: Duration,
 }
 
 impl Connection {
@@ -67,6 +78,7 @@ impl Connection {
             messages: 0,
             pieces: 0,
             read_in_a_row: 0,
+            blocked: Duration::ZERO,
         }
     }
 
@@ -118,6 +130,19 @@ impl Connection {
     /// Sends as much as is possible without waiting. The next [`exchange`](Self::exchange) reports a lost connection.
     pub(crate) fn send_what_can_be_sent(&mut self, context: &mut Context<'_>) {
         let _ = self.poll_send(context);
+    }
+
+    /// Sends the write buffer, even if the runtime has ended. Blocks briefly if the socket is full, because no task is left to
+    /// send the rest.
+    pub(crate) fn send_without_runtime(&mut self) {
+        let is_full = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
+        let mut unsent = &self.outgoing[self.sent..];
+        while self.stream.send_directly(&mut unsent).is_err_and(is_full) && self.blocked < MAX_BLOCKED {
+            let start = std::time::Instant::now();
+            std::thread::sleep(Duration::from_millis(1));
+            self.blocked += start.elapsed();
+        }
+        self.sent = self.outgoing.len() - unsent.len();
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -449,6 +474,10 @@ mod tests {
     use crate::random;
 
     impl Stream for tokio::io::DuplexStream {
+        fn send_directly(&mut self, _: &mut &[u8]) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
         fn linger(&self) {}
     }
 

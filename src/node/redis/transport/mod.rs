@@ -3,7 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `connection.rs` | sends and receives bytes, in the wire format of Redis |
-//! | `linger.rs` | lets the server read the last releases before a socket is closed |
+//! | `linger.rs` | sends the last releases without a runtime, and lets the server read them before a socket is closed |
 //! | `tls.rs` | parses certificates, and encrypts a socket |
 //! | `handshake.rs` | connects, logs in, and finds out what the server allows |
 
