@@ -9,7 +9,7 @@ use redlock_quorum::{AcquireError, Guard, Mutex, Redlock, Renewal};
 use tokio::time::{Instant, sleep};
 
 use crate::harness::cluster::RedisCluster;
-use crate::harness::{Cluster, LONG_TTL, SHORT_TTL, over, promptly, renewed, until};
+use crate::harness::{Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, over, promptly, renewed, until};
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -77,6 +77,39 @@ async fn readers_in_a_redis_cluster_exclude_writers() {
         until("all masters are connected", async || redlock.diagnose().await.voting() == 3).await;
     }
     exclude_each_other(&one, &other).await;
+}
+
+/// On one thread, the release of the gate and the reader's command reach the task of a node together.
+#[tokio::test]
+async fn reader_right_after_a_writer_of_its_client_is_not_denied() {
+    let mut denied = Vec::new();
+    for servers in [1, 3] {
+        let cluster = Cluster::start(servers).await;
+        let (ours, theirs) = (cluster.redlock().await, cluster.redlock().await);
+        for end in ["timeout", "dropped future", "failed try", "dropped guard"] {
+            let (lock, other) = (ours.rwlock(end), theirs.rwlock(end));
+            let reader = other.read().await.expect("free");
+            match end {
+                "timeout" => drop(lock.write().acquire_timeout(SHORT_WAIT).await.expect_err("a reader")),
+                "dropped future" => {
+                    let list = redis::cmd("EXISTS").arg(format!("redlock#wait:{end}")).clone();
+                    tokio::select! {
+                        result = lock.write().wait_forever().acquire() => panic!("{result:?}"),
+                        () = until("the writer waits", async || cluster.servers[0].ask(&list).await) => {}
+                    }
+                }
+                "failed try" => assert!(lock.write().try_acquire().await.expect("a quorum").is_none()),
+                _ => {
+                    reader.release().await.expect("held");
+                    drop(lock.write().await.expect("free"));
+                }
+            }
+            if lock.read().try_acquire().await.expect("a quorum").is_none() {
+                denied.push((servers, end));
+            }
+        }
+    }
+    assert_eq!(denied, []);
 }
 
 /// Guarantee: No starvation of either side

@@ -203,11 +203,17 @@ impl CommandPipeline {
             return;
         }
         let is_batched = [&self.writes, &self.releases].iter().any(|batch| batch.keys.contains(key));
-        if is_batched || !request.can_overtake_batches() {
+        if is_batched || !request.can_overtake_batches() || self.is_gate_release_batched(&request.command) {
             self.write_batches(since);
         }
         self.encode(std::slice::from_ref(&request));
         self.sent.push_back(Sent::Command { request, since });
+    }
+
+    /// Returns `true` if a reader's `Acquire` must wait for the release of its gate. It reads the gate, so a writer of this client
+    /// that has already given up would deny it.
+    fn is_gate_release_batched(&self, command: &Command) -> bool {
+        matches!(command, Command::Acquire { key, .. } if key.is_shared() && self.releases.keys.contains(&key.gate()))
     }
 
     /// Writes both batches. They contain different keys, so their order does not matter.
