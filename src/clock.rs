@@ -111,6 +111,9 @@ impl Default for RuntimeClock {
 
 impl Clock for RuntimeClock {
     fn now(&self) -> Instant {
+        // A thread can be preempted on either side of a reading.
+        #[cfg(test)]
+        let _pauses = crate::sync::pauses::Around::new();
         Instant::from_nanos(u64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 

@@ -77,6 +77,8 @@ mod harness;
 #[cfg(test)]
 #[path = "../tests/harness/random.rs"]
 mod random;
+#[cfg(all(test, unix))]
+mod thread_tests;
 
 #[cfg(feature = "blocking")]
 pub use api::blocking;

@@ -36,7 +36,7 @@ pub(crate) fn check<S: Strategy>(
     }
 }
 
-fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     match std::env::var("REDLOCK_TEST_SEED") {
         Ok(seed) => seed.parse().expect("REDLOCK_TEST_SEED is a whole number"),
         Err(_) => rand::random(),

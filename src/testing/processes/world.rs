@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock};
+use std::sync::{Arc, Mutex, Once, OnceLock};
 use std::time::Duration;
 use std::{fmt, panic};
 
@@ -16,7 +16,7 @@ use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, Key, NodeIndex};
-use crate::sync::lock;
+use crate::sync::{MutexGuard, lock};
 
 /// Simulated time, or a duration, in the resolution of tokio's timers.
 pub(super) type Millis = u64;
