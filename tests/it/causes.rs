@@ -70,12 +70,12 @@ async fn try_behind_a_cancelled_call_gets_the_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn try_behind_an_unpolled_call_ends() {
+async fn try_behind_an_unpolled_call_gets_the_lock() {
     let mutex = slow_nodes().redlock().fenced_mutex("a");
     let mut first = pin!(mutex.acquire());
     assert!(poll!(&mut first).is_pending());
     let tried = timeout(ms(2_000), mutex.try_acquire()).await.expect("it does not wait for the first call");
-    assert!(tried.expect("no error").is_none());
+    assert!(tried.expect("no error").is_some());
 }
 
 #[tokio::test(start_paused = true)]

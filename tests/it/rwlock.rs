@@ -329,8 +329,8 @@ async fn failed_try_of_a_writer_denies_no_later_reader() {
     let _reader = lock.read().await.expect("free");
     let start = Instant::now();
     assert!(!is_free(lock.write()).await);
-    // The gate, the lock, its holder, and the confirmed release of the gate.
-    assert_eq!(start.elapsed(), AT_ONCE * 4);
+    // The gate, the lock, and its holder.
+    assert_eq!(start.elapsed(), AT_ONCE * 3);
     assert!(is_free(lock.read()).await);
 }
 
