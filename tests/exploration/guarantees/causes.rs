@@ -61,6 +61,8 @@ fn lock(process: &Process, kind: Kind) -> AnyLock {
         Kind::Set => redlock.mutex_all(["x", "y"]).into(),
         Kind::Semaphore => redlock.semaphore("x", kind.max_holders()).into(),
         Kind::Once | Kind::Election => unreachable!("they have no result while they wait"),
+        Kind::Reader => redlock.rwlock("x").read().into(),
+        Kind::Writer => redlock.rwlock("x").write().into(),
     }
 }
 

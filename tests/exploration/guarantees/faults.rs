@@ -1,5 +1,5 @@
-//! Three processes with two callers each compete under random faults. They cancel calls and shut their clients down. Then the
-//! faults end: each caller must get the lock, and no key may remain.
+//! Three processes with two callers each compete under random faults. They cancel calls, stop polling them, and shut their
+//! clients down. Then the faults end: each caller must get the lock, and no key may remain.
 
 use std::cell::{OnceCell, RefCell};
 use std::future::pending;
@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures::future::{join, join3};
 use redlock_quorum::testing::{Exploration, FaultKind, Partition, Process, Simulation};
 use redlock_quorum::{AcquireError, Redlock, RestartProtection, RunError};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::kinds::{Call, KINDS, Kind, Lock, is_closed};
+use super::kinds::{Call, KINDS, Kind, Lock, is_closed, with_pauses};
 use super::ledger::{Hold, Ledger};
 use super::slow::SLOWNESS;
 use super::{NODES, seeds};
@@ -281,6 +281,13 @@ impl Caller<'_> {
             }
             hold.end();
         };
+        // A pause ends by the deadline, so that the call can return in time.
+        let (has_pauses, deadline) = (self.one_in(4), Instant::now() + acquire_timeout.unwrap_or(secs(30)));
+        let pause = || {
+            let max = (deadline - Instant::now()).min(FAULTS_END.saturating_sub(process.elapsed()));
+            let may_pause = has_pauses && current.borrow().is_none() && !max.is_zero();
+            (may_pause && self.one_in(3)).then(|| ms(process.random(1..4_000)).min(max))
+        };
         let limit_wait = async {
             sleep(acquire_timeout.unwrap_or(secs(30))).await;
             if acquire_timeout.is_none() && (ledger.restarted(Duration::ZERO, false) > 0 || ledger.is_strict)
@@ -294,7 +301,7 @@ impl Caller<'_> {
         };
         let result = tokio::select! {
             biased;
-            result = timeout(cancel_after, call.run(redlock, work)) => result.ok(),
+            result = timeout(cancel_after, with_pauses(call.run(redlock, work), pause)) => result.ok(),
             never = limit_wait => never,
         };
         match (&result, current.take()) {
