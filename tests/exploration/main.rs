@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 mod applications;
+mod calls;
 mod guarantees;
 mod processes;
 mod reports;

@@ -6,9 +6,10 @@ use std::ops::Range;
 
 use crate::size::sized;
 
+mod callers;
 mod causes;
 mod faults;
-mod kinds;
+pub(crate) mod kinds;
 mod ledger;
 mod rwlock;
 mod slow;
