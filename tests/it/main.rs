@@ -10,6 +10,7 @@ mod acl;
 #[cfg(feature = "blocking")]
 mod blocking;
 mod busy;
+mod calls;
 mod cancel;
 mod causes;
 #[cfg(all(feature = "cli", target_os = "linux"))]
