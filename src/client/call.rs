@@ -37,12 +37,13 @@ pub(crate) struct Call {
     pub(crate) lock: CheckedLock,
     /// Orders the calls of a client by their arrival.
     number: u64,
+    arrival: Instant,
     deadline: AcquireDeadline,
     state: Mutex<CallState>,
 }
 
 struct CallState {
-    /// The arrival, or the last turn of this client at a lock that the call has waited for.
+    /// At first the arrival, and then the place of this client at the last lock that the call has asked for.
     waits_since: Instant,
     /// For how long the caller may sleep.
     bound: Duration,
@@ -100,7 +101,14 @@ impl Call {
     ) -> Result<Arc<Call>, SettingsError> {
         let state = Mutex::new(CallState::new(now, FIRST_BOUND));
         let number = request.client.claims.next_number();
-        Ok(Arc::new(Call { request: request.clone(), lock: request.check()?, number, deadline, state }))
+        Ok(Arc::new(Call {
+            request: request.clone(),
+            lock: request.check()?,
+            number,
+            arrival: now,
+            deadline,
+            state,
+        }))
     }
 
     /// Waits until restarted nodes can vote, for a call that runs no claim meanwhile. Returns `false` at once if that is too late.
@@ -119,11 +127,12 @@ impl Call {
         let CallState { waits_since, bound, .. } = *lock(&self.state);
         let (deadline, state) =
             (AcquireDeadline::Until(self.now() + timeout), CallState::new(waits_since, bound));
-        let Call { request, lock, number, .. } = self;
+        let Call { request, lock, number, arrival, .. } = self;
         Arc::new(Call {
             request: request.clone(),
             lock: lock.clone(),
             number: *number,
+            arrival: *arrival,
             deadline,
             state: state.into(),
         })
@@ -264,7 +273,7 @@ impl Call {
 
     /// Takes the place of this call in a local queue.
     pub(crate) fn join<S: Default>(&self, queues: &Arc<Queues<S>>, key: &Key) -> Position<S> {
-        queues.join(key, self.number)
+        queues.join(key, self.number, self.arrival)
     }
 
     /// Waits for the turn of a position until the deadline. Fails at once if `max_waiters` callers are already waiting.
@@ -281,9 +290,9 @@ impl Call {
 
     /// The call begins to use its turn. Returns its place in the wait lists of the nodes.
     pub(crate) fn begin_turn<S: Default>(&self, position: &Position<S>) -> Instant {
-        let turns = position.with_queue(|queue| queue.turns);
         let mut state = lock(&self.state);
-        (state.has_had_turn, state.waits_since) = (true, turns.waits_since(state.waits_since));
+        state.has_had_turn = true;
+        state.waits_since = position.with_queue(|queue| queue.turns.take_place(state.waits_since));
         state.waits_since
     }
 }

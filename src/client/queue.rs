@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
@@ -41,12 +42,19 @@ pub(crate) struct Queue<S> {
     /// The number of positions. The last one removes the queue.
     positions: usize,
     /// The callers that have not had their turn, by their number.
-    line: BTreeMap<u64, Option<Waker>>,
+    line: BTreeMap<u64, Caller>,
+    /// These callers get the next turn only if there is no other: see [`Turns::leave`]. Begins behind the last caller that had the turn.
+    passed_over: Range<u64>,
     /// The number of callers that wait, plus the one that has the turn.
     present: usize,
     is_turn_taken: bool,
     pub(crate) turns: Turns,
     pub(crate) shared: S,
+}
+
+struct Caller {
+    arrival: Instant,
+    waker: Option<Waker>,
 }
 
 /// The place of a caller in a queue. It can outlive the turn: that of a holder stays until its release is answered.
@@ -89,9 +97,9 @@ impl<S: Default> Queues<S> {
     }
 
     /// Takes a place in the line, behind all smaller numbers.
-    pub(crate) fn join(self: &Arc<Self>, key: &Key, number: u64) -> Position<S> {
+    pub(crate) fn join(self: &Arc<Self>, key: &Key, number: u64, arrival: Instant) -> Position<S> {
         let joined = self.add(key, |queue| {
-            queue.line.insert(number, None);
+            queue.line.insert(number, Caller { arrival, waker: None });
             Some(Stage::Joined(number))
         });
         joined.expect("there is always a place")
@@ -162,8 +170,32 @@ impl<S: Default> Index<S> {
 
 impl<S: Default> Queue<S> {
     fn new(turns: Turns) -> Arc<Mutex<Self>> {
-        let (line, shared) = Default::default();
-        Arc::new(Mutex::new(Queue { positions: 0, line, present: 0, is_turn_taken: false, turns, shared }))
+        let (line, passed_over, shared) = Default::default();
+        Arc::new(Mutex::new(Queue {
+            positions: 0,
+            line,
+            passed_over,
+            present: 0,
+            is_turn_taken: false,
+            turns,
+            shared,
+        }))
+    }
+
+    /// Returns the caller to which a free turn is offered.
+    fn next(&self) -> Option<u64> {
+        let (Range { start, end }, line) = (self.passed_over.clone(), &self.line);
+        let next = line.range(..start).chain(line.range(end..)).chain(line).next();
+        next.filter(|_| !self.is_turn_taken).map(|(number, _)| *number)
+    }
+
+    /// Passes over the callers that came before this time, but not over the last one.
+    fn pass_over(&mut self, before: Option<Instant>) {
+        let (start, line) = (self.passed_over.start, &self.line);
+        let end = before.and_then(|before| {
+            line.range(start..).find(|(_, caller)| caller.arrival >= before).or(line.last_key_value())
+        });
+        self.passed_over.end = end.map_or(start, |(number, _)| start.max(*number));
     }
 }
 
@@ -181,11 +213,13 @@ impl<S: Default> Position<S> {
                 }
                 (queue.present, self.stage) = (queue.present + 1, Stage::Waiting(number));
             }
-            if queue.is_turn_taken || queue.line.keys().next() != Some(&number) {
-                queue.line.insert(number, Some(context.waker().clone()));
+            if queue.next() != Some(number) {
+                queue.line.entry(number).and_modify(|caller| caller.waker = Some(context.waker().clone()));
                 return Poll::Pending;
             }
-            queue.line.remove(&number);
+            let caller = queue.line.remove(&number).expect("it is in the line");
+            queue.turns.become_first(caller.arrival, self.queues.context.clock.now());
+            queue.passed_over = number + 1..number + 1;
             (queue.is_turn_taken, self.stage) = (true, Stage::HasTurn);
             Poll::Ready(Ok(()))
         })
@@ -201,11 +235,14 @@ impl<S: Default> Position<S> {
         let mut queue = lock(&self.queue);
         match stage {
             Stage::Joined(number) | Stage::Waiting(number) => _ = queue.line.remove(&number),
-            Stage::HasTurn | Stage::Over => queue.is_turn_taken = false,
+            Stage::HasTurn | Stage::Over => {
+                let before = queue.turns.leave(|| self.queues.context.clock.now());
+                queue.pass_over(before);
+                queue.is_turn_taken = false;
+            }
         }
         queue.present -= usize::from(!matches!(stage, Stage::Joined(_)));
-        let is_free = !queue.is_turn_taken;
-        let next = queue.line.values_mut().next().filter(|_| is_free).and_then(Option::take);
+        let next = queue.next().and_then(|next| queue.line.get_mut(&next)?.waker.take());
         let shared = (queue.present == 0).then(|| std::mem::take(&mut queue.shared));
         drop(queue);
         drop(shared);
@@ -215,6 +252,13 @@ impl<S: Default> Position<S> {
     /// `change` must not drop a position.
     pub(crate) fn with_queue<T>(&self, change: impl FnOnce(&mut Queue<S>) -> T) -> T {
         change(&mut lock(&self.queue))
+    }
+
+    /// See [`Turns::end_turn`]. Does nothing if the turn has already passed on.
+    pub(crate) fn end_turn(&self, now: Instant) {
+        if self.stage == Stage::HasTurn {
+            self.with_queue(|queue| queue.turns.end_turn(now));
+        }
     }
 
     /// See [`Turns::decide_hand_off`]. Call it once for each release.
@@ -275,11 +319,11 @@ mod tests {
         let first = queues.try_enter(&key).expect("free");
         assert!(queues.try_enter(&key).is_none());
         assert!(queues.try_enter(&Key::of_lock("", b"b")).is_some(), "another resource");
-        let [mut third, mut fourth] = [3, 4].map(|number| queues.join(&key, number));
+        let [mut third, mut fourth] = [3, 4].map(|number| queues.join(&key, number, Instant::default()));
         assert_eq!([&mut third, &mut fourth].map(|next| gets_turn(next, usize::MAX)), [None, None]);
         drop(first);
         assert!(queues.try_enter(&key).is_none(), "the turn is offered");
-        let second = queues.join(&key, 2);
+        let second = queues.join(&key, 2, Instant::default());
         assert_eq!(gets_turn(&mut third, usize::MAX), None, "not before the second");
         drop((second, third));
         assert_eq!(gets_turn(&mut fourth, usize::MAX), Some(true));
@@ -291,17 +335,17 @@ mod tests {
     async fn callers_above_the_limit_are_refused() {
         let (queues, key) = queues();
         let holder = queues.try_enter(&key).expect("free");
-        let mut waiting = queues.join(&key, 1);
+        let mut waiting = queues.join(&key, 1, Instant::default());
         assert_eq!(gets_turn(&mut waiting, 1), None);
-        assert_eq!(gets_turn(&mut queues.join(&key, 2), 1), Some(false));
+        assert_eq!(gets_turn(&mut queues.join(&key, 2, Instant::default()), 1), Some(false));
         drop(waiting);
-        let mut next = queues.join(&key, 3);
+        let mut next = queues.join(&key, 3, Instant::default());
         assert_eq!(gets_turn(&mut next, 1), None, "room again");
 
         // The next caller no longer counts as waiting, although its task has not run yet.
         drop(holder);
-        assert_eq!(gets_turn(&mut queues.join(&key, 4), 1), None, "room again");
-        assert_eq!(gets_turn(&mut queues.join(&key, 5), 0), Some(false));
+        assert_eq!(gets_turn(&mut queues.join(&key, 4, Instant::default()), 1), None, "room again");
+        assert_eq!(gets_turn(&mut queues.join(&key, 5, Instant::default()), 0), Some(false));
         assert_eq!(gets_turn(&mut next, 1), Some(true));
         drop(next);
         assert!(lock(&queues.index).by_key.is_empty());

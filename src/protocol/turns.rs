@@ -1,7 +1,10 @@
 //! How a client with several callers shares one lock with other clients. None of this affects safety.
 //!
 //! **Place.** The place of a client in the wait lists counts from the arrival of its first waiting caller, or from its last turn if that is
-//! later. So callers that give up do not send it to the back, and a backlog does not keep it at the front.
+//! later. It stays while any caller waits, so callers that give up do not send the client to the back. A lock that is given back was no turn.
+//!
+//! **Backlog.** If the callers in a backlog give up at the same age, each is first only for a moment. None of them would get the lock,
+//! and their attempts would keep out other clients. So after `MAX_SHORT_TURNS` such turns, a caller with more time goes first.
 //!
 //! **Hand-off.** A release hands the lock over to the next local caller, and the nodes notify no other client. If other clients are waiting,
 //! such a series ends after `MAX_HAND_OFFS` hand-offs or after `MAX_SERIES`. Then the nodes notify one of them.
@@ -29,11 +32,22 @@ const LONG_YIELD: Duration = Duration::from_millis(200);
 
 const MAX_BUSY_TIME: Duration = Duration::from_secs(1);
 
+const MAX_SHORT_TURNS: u32 = 3;
+
+/// Enough for several round trips to a slow server.
+const FULL_TURN: Duration = Duration::from_secs(2);
+
 /// What a client remembers about its use of one lock.
 #[derive(Clone, Copy)]
 pub struct Turns {
     /// When the last turn of this client ended.
     last_turn: Option<Instant>,
+    /// The place in the wait lists, since the last turn.
+    place: Option<Instant>,
+    /// The caller that has waited for its turn, and has not had the lock yet.
+    asking: Option<Asking>,
+    /// The callers since the last turn that gave up soon after they became first.
+    short_turns: u32,
     /// The hand-offs since the nodes last notified another client.
     series: Option<Series>,
     /// Other clients wait for the lock, according to the last release.
@@ -41,6 +55,12 @@ pub struct Turns {
     waiters: Waiters,
     /// The *busy time* since then is the time with local callers, minus the time without.
     busy_since: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct Asking {
+    arrival: Instant,
+    since: Instant,
 }
 
 #[derive(Clone, Copy)]
@@ -68,6 +88,9 @@ impl Turns {
     pub fn new(now: Instant) -> Self {
         Turns {
             last_turn: None,
+            place: None,
+            asking: None,
+            short_turns: 0,
             series: None,
             others_wait: false,
             waiters: Waiters::NeverSeen,
@@ -75,18 +98,36 @@ impl Turns {
         }
     }
 
-    /// Returns the place in the wait lists, if the first waiting caller came at `arrival`.
-    pub fn waits_since(&self, arrival: Instant) -> Instant {
+    /// A caller that came at `arrival` begins to ask the nodes. Returns its place in the wait lists.
+    pub fn take_place(&mut self, arrival: Instant) -> Instant {
+        let own = self.after_last_turn(arrival);
+        *self.place.get_or_insert(own)
+    }
+
+    pub fn after_last_turn(&self, arrival: Instant) -> Instant {
         self.last_turn.map_or(arrival, |last_turn| last_turn.max(arrival))
     }
 
+    /// A caller has had the lock.
     pub fn end_turn(&mut self, now: Instant) {
-        self.last_turn = Some(now);
+        (self.last_turn, self.place, self.asking, self.short_turns) = (Some(now), None, None, 0);
     }
 
-    /// Ends a turn by a release. Returns whether the next local caller goes first, without a notification to other clients.
+    /// A caller that has waited in the local queue becomes first.
+    pub fn become_first(&mut self, arrival: Instant, now: Instant) {
+        self.asking = Some(Asking { arrival, since: now });
+    }
+
+    /// The first caller leaves. Returns a time if it has given up, and the callers that came between it and this time are passed over.
+    pub fn leave(&mut self, now: impl FnOnce() -> Instant) -> Option<Instant> {
+        let (Asking { arrival, since }, now) = (self.asking.take()?, now());
+        let full_turn = FULL_TURN.min(now.since(arrival) / 2);
+        self.short_turns = self.short_turns.saturating_add(u32::from(now.since(since) < full_turn));
+        (self.short_turns >= MAX_SHORT_TURNS).then_some(arrival + full_turn)
+    }
+
+    /// Returns whether a release lets the next local caller go first, without a notification to other clients.
     pub fn decide_hand_off(&mut self, has_next_caller: bool, now: Instant) -> bool {
-        self.end_turn(now);
         let Series { began, hand_offs } = self.series.unwrap_or(Series { began: now, hand_offs: 0 });
         let is_within_limits = hand_offs < MAX_HAND_OFFS && now.since(began) < MAX_SERIES;
         let hands_off = has_next_caller && (!self.others_wait || is_within_limits);
@@ -146,8 +187,13 @@ impl IdleTurns {
     /// A local caller comes. Returns `None` if the pause was so long that nothing of the past counts.
     pub fn resume(&self, now: Instant) -> Option<Turns> {
         let pause = now.since(self.since);
-        let mut turns =
-            Turns { series: None, busy_since: (self.turns.busy_since + pause * 2).min(now), ..self.turns };
+        let mut turns = Turns {
+            place: None,
+            short_turns: 0,
+            series: None,
+            busy_since: (self.turns.busy_since + pause * 2).min(now),
+            ..self.turns
+        };
         turns.others_wait &= pause < SHORT_YIELD || turns.yields_long(now);
         (now < self.until).then_some(turns)
     }
@@ -189,9 +235,11 @@ mod tests {
     #[test]
     fn place_counts_from_the_arrival_or_the_last_turn() {
         let (mut turns, later) = (Turns::new(START + MAX_SERIES), START + MAX_BUSY_TIME);
-        assert_eq!(turns.waits_since(START), START);
-        turns.decide_hand_off(false, later);
-        assert_eq!(turns.waits_since(START), later);
-        assert_eq!(turns.waits_since(later + MAX_SERIES), later + MAX_SERIES);
+        assert_eq!(turns.take_place(START), START);
+        assert_eq!(turns.take_place(later), START, "the first caller has given up");
+        turns.end_turn(later);
+        assert_eq!(turns.take_place(START), later);
+        turns.end_turn(later);
+        assert_eq!(turns.take_place(later + MAX_SERIES), later + MAX_SERIES);
     }
 }

@@ -321,6 +321,39 @@ fn callers_that_give_up_keep_the_place_of_their_client() {
     });
 }
 
+/// Each worker has waited longer than any one caller of the service. And in order, each caller is first for less than two round trips.
+/// Guarantee: Order of waiters
+#[test]
+fn client_whose_callers_give_up_before_each_release_gets_its_share() {
+    let cases = each_kind_with(&["timeout", "cancel"]).filter(|(kind, _)| *kind != Kind::Election);
+    each(cases, async |(kind, end)| {
+        let scene = Scene::new(kind).await;
+        (0..3).for_each(|node| scene.nodes.delay(node, ms(60)));
+        let (slots, turns) = (Cell::new(0_u64), RefCell::new(Vec::new()));
+        let call = |kind, variant: u64, timeout| Call {
+            kind,
+            variant: slots.replace(slots.get() + 3) + variant,
+            timeout,
+        };
+        let worker = async |number: u64| {
+            let (client, work) = (scene.nodes.redlock(), async |_| sleep(ms(2_013 + 107 * number)).await);
+            while scene.start.elapsed() < secs(40) {
+                call(kind.rival(), 1, None).run(&client, work).await.expect("its turn");
+            }
+        };
+        let caller = async |number| {
+            let work = async |_| turns.borrow_mut().push(scene.start.elapsed());
+            let call = call(kind, 0, (end == "timeout").then_some(ms(990))).run(&scene.ours, work);
+            scene.at(ms(100) * number, async { _ = timeout(secs(1), call).await }).await;
+        };
+        join!(join_all((0..2 * kind.max_holders() as u64).map(worker)), join_all((1..400).map(caller)));
+        let mut turns = turns.into_inner();
+        turns.dedup_by(|later, earlier| *later < *earlier + secs(2));
+        // With equal shares, it has nine turns.
+        assert!(turns.len() >= 5, "{kind:?}: {turns:?}");
+    });
+}
+
 /// A campaign has no timeout, but reports its state every 10 s.
 /// Guarantee: Order of waiters
 #[test]

@@ -160,11 +160,12 @@ async fn calls_of_temporary_values_can_be_selected_joined_and_spawned() {
 
 /// Tasks contain the futures of their calls, so a service with many tasks needs small ones.
 #[tokio::test]
-async fn future_of_a_call_contains_the_request_only_once() {
+async fn future_of_a_call_is_small() {
     let redlock = MemoryNodes::new(1).redlock();
     let (mutex, fenced) = (redlock.mutex("a"), redlock.fenced_mutex("a"));
-    let limit = size_of_val(&mutex.acquire()) * 3 / 2;
+    let limit = 1_000;
     let sizes = [
+        size_of_val(&mutex.acquire()),
         size_of_val(&mutex.run(async |_| ())),
         size_of_val(&mutex.try_run(async |_| ())),
         size_of_val(&mutex.run_to_end(async |_| ())),

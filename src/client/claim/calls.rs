@@ -130,21 +130,29 @@ impl ActiveClaim {
     /// its release.
     pub(super) fn request_release(self: &Arc<Self>) {
         self.update(|state| {
-            if !std::mem::replace(&mut state.release_requested, true) {
-                let hands_off =
-                    state.position.as_ref().is_some_and(|position| position.decide_hand_off(self.now()));
-                self.step(state, if hands_off { Event::HandOff } else { Event::Release });
-            }
-            state.effects.ends_hold = true;
+            state.position.iter().for_each(|position| position.end_turn(self.now()));
+            self.release_once(state);
         });
     }
 
-    /// Releases a lock that was acquired, but never used. `hold_at_least` does not apply to it.
+    /// Releases a lock that was acquired, but never used. That was no turn, and `hold_at_least` does not apply to it.
     pub(super) fn give_back(self: &Arc<Self>) {
-        if !self.config.hold_at_least.is_zero() {
-            self.handle(Event::Abandon);
+        self.update(|state| {
+            if !self.config.hold_at_least.is_zero() {
+                self.step(state, Event::Abandon);
+            }
+            self.release_once(state);
+        });
+        self.release_before_exit();
+    }
+
+    fn release_once(self: &Arc<Self>, state: &mut State) {
+        if !std::mem::replace(&mut state.release_requested, true) {
+            let hands_off =
+                state.position.as_ref().is_some_and(|position| position.decide_hand_off(self.now()));
+            self.step(state, if hands_off { Event::HandOff } else { Event::Release });
         }
-        self.begin_release();
+        state.effects.ends_hold = true;
     }
 
     /// Ends the hold against the holder's will. Its handles become invalid at once, but requests that it has begun can still be

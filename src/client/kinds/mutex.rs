@@ -133,7 +133,7 @@ impl Turn {
         }
         let turns = self.position.with_queue(|queue| queue.turns);
         let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline)
-            .waiting_since(turns.waits_since(self.waits_since));
+            .waiting_since(turns.after_last_turn(self.waits_since));
         let yield_time = turns.yield_time(request.now()).or(self.is_held.then_some(Duration::ZERO));
         if let Some(at_least) = yield_time {
             claim = claim.yielding_first(at_least);

@@ -36,7 +36,7 @@ pub(crate) async fn write(call: Arc<Call>) -> Result<WonLock, AcquireError> {
 }
 
 pub(crate) async fn try_write(call: Arc<Call>) -> Result<WonLock, AcquireError> {
-    let gate = try_take(&call, &gate(&call), call.ends_at()).await?;
+    let gate = try_take(&call, &gate_of(&call), call.ends_at()).await?;
     Ok(with_gate(try_take(&call, &call.lock, call.ends_at()).await?, gate))
 }
 
@@ -46,12 +46,14 @@ pub(crate) async fn read(call: Arc<Call>) -> Result<WonLock, AcquireError> {
         Break(won) => return Ok(won),
         Continue(denial) => denial,
     };
+    let gate = lock.key.gate();
     let why = || local_error(&call).unwrap_or_else(|| denial.duplicate());
     while !call.is_over() {
         let number = client.claims.next_number();
-        let mut position = call.join(&client.readers, &lock.key);
+        let mut position = call.join(&client.readers, &gate);
         call.wait_for_turn(&mut position, call.request.max_waiters, || Some(why())).await?;
         if position.with_queue(|queue| number >= queue.shared.below) {
+            call.begin_turn(&position);
             let is_late = call.now() + lock.config.quorum_timeout > call.ends_at();
             let won = match call.explained(|| Some(why()), read_with_gate(&call)).await {
                 // An attempt that the deadline has interrupted shows less than the first one.
@@ -59,8 +61,10 @@ pub(crate) async fn read(call: Arc<Call>) -> Result<WonLock, AcquireError> {
                 result => result?,
             };
             position.with_queue(|queue| queue.shared.below = client.claims.next_number());
+            position.end_turn(call.now());
             return Ok(won);
         }
+        position.end_turn(call.now());
         drop(position);
         if let Break(won) = try_to_read(&call, &admitted(lock)).await? {
             return Ok(won);
@@ -70,11 +74,15 @@ pub(crate) async fn read(call: Arc<Call>) -> Result<WonLock, AcquireError> {
 }
 
 async fn read_with_gate(call: &Call) -> Result<WonLock, AcquireError> {
-    let _gate = take_gate(call).await?;
+    let gate = take_gate(call).await?;
     let (lock, mut reader, mut last_denial) = (&call.lock, call.lock.clone(), None);
     loop {
         let denial = match try_to_read(call, &reader).await? {
-            Break(won) => return Ok(won),
+            Break(won) => {
+                // Not given back: the readers of this client have had their turn.
+                gate.into_claim().begin_release();
+                return Ok(won);
+            }
             Continue(denial) if call.is_over() => return Err(last_denial.unwrap_or(denial)),
             Continue(denial) => last_denial.insert(denial),
         };
@@ -83,7 +91,7 @@ async fn read_with_gate(call: &Call) -> Result<WonLock, AcquireError> {
             call.wait(|| Some(denial.duplicate()), pause).await?;
             continue;
         }
-        let mutex = CheckedLock { key: lock.key.with(Usage::Exclusive), ..gate(call) };
+        let mutex = CheckedLock { key: lock.key.with(Usage::Exclusive), ..gate_of(call) };
         // The next try follows the release or the `LeaveWaitList` on each connection, so it is ahead of a notified waiter.
         reader = tokio::select! {
             biased;
@@ -125,14 +133,14 @@ fn local_error(call: &Call) -> Option<AcquireError> {
 }
 
 async fn take_gate(call: &Call) -> Result<WonLock, AcquireError> {
-    take(call, &gate(call)).await.map_err(|error| match &error {
+    take(call, &gate_of(call)).await.map_err(|error| match &error {
         // The local caller that has the gate may itself wait for the lock.
         AcquireError::Held(held) if held.is_local() => local_error(call).unwrap_or(error),
         _ => error,
     })
 }
 
-fn gate(Call { request, lock, .. }: &Call) -> CheckedLock {
+fn gate_of(Call { request, lock, .. }: &Call) -> CheckedLock {
     // The limits of a hold count from the acquisition of the lock, not of its gate.
     let config = LockConfig {
         renewal: Renewal::WhileHeld,

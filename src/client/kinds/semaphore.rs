@@ -103,7 +103,7 @@ impl Permits {
                 }
                 Ok(won) => {
                     claims.ended.push(index);
-                    waiter.position.with_queue(|queue| queue.turns.end_turn(call.now()));
+                    waiter.position.end_turn(call.now());
                     return Ok(won);
                 }
             }
@@ -255,7 +255,8 @@ impl PermitClaims {
                 Some(position) => Turn { position, waits_since, is_held },
                 // A caller of this client holds the permit, and hands it over.
                 None => {
-                    let mut position = client.locks.join(&permit.key, client.claims.next_number());
+                    let mut position =
+                        client.locks.join(&permit.key, client.claims.next_number(), request.now());
                     position.wait_for_turn(usize::MAX).await.expect("there is no limit");
                     Turn { position, waits_since, is_held: false }
                 }

@@ -123,12 +123,7 @@ impl History {
                     sleep(ms(time + process.random(0..50))).await;
                     self.healthy_call(process, self.kind, || ms(1)).await;
                 };
-                // In a dense backlog, each caller is first for less than a worker's hold before it times out.
-                // It then gets some time with fewer arrivals.
-                let calm = self.recovered() * 2 / 3..self.recovered();
-                let times = (0..self.end().as_millis() as u64).step_by(200);
-                join_all(times.filter(|time| time % 600 == 0 || !calm.contains(&ms(*time))).map(arrival))
-                    .await;
+                join_all((0..self.end().as_millis() as u64).step_by(200).map(arrival)).await;
                 return;
             }
             let reads = self.kind == Kind::Writer && process.name() == "a";

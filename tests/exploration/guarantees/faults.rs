@@ -288,10 +288,10 @@ impl Caller<'_> {
             let may_pause = has_pauses && current.borrow().is_none() && !max.is_zero();
             (may_pause && self.one_in(3)).then(|| ms(process.random(1..4_000)).min(max))
         };
+        let has_new_nodes = ledger.is_strict || (kind == Kind::Fenced && ledger.is_empty());
         let limit_wait = async {
             sleep(acquire_timeout.unwrap_or(secs(30))).await;
-            if acquire_timeout.is_none() && (ledger.restarted(Duration::ZERO, false) > 0 || ledger.is_strict)
-            {
+            if acquire_timeout.is_none() && (ledger.restarted(Duration::ZERO, false) > 0 || has_new_nodes) {
                 sleep(ms(10_102)).await;
             }
             // After a pause, the call gets its turn first.

@@ -101,6 +101,11 @@ impl Ledger {
         hold
     }
 
+    /// No client has had a lock yet.
+    pub(super) fn is_empty(&self) -> bool {
+        self.holds.borrow().is_empty()
+    }
+
     pub(super) fn succeed(&self, call: Call, hold: &Hold) {
         if call.kind == Kind::Once {
             self.done.borrow_mut().insert(call.variant, hold.began);
