@@ -236,6 +236,7 @@ impl Call {
         why: impl Fn() -> Option<AcquireError>,
         future: impl Future<Output = T>,
     ) -> Result<T, AcquireError> {
+        let future = pin!(future);
         let mut future = pin!(self.explained(&why, future));
         while !self.is_over() {
             tokio::select! {
@@ -248,13 +249,12 @@ impl Call {
     }
 
     /// If the caller falls asleep during `future`, and is polled again after its deadline, `why` is its error. An inner
-    /// reason replaces an outer one.
+    /// reason replaces an outer one. `future` is borrowed, so it still exists when `why` is called.
     pub(crate) async fn explained<T>(
         &self,
         why: impl Fn() -> Option<AcquireError>,
-        future: impl Future<Output = T>,
+        future: Pin<&mut impl Future<Output = T>>,
     ) -> T {
-        let future = pin!(future);
         let _explain = OnDrop::new(|| {
             if let Some(error) = self.is_asleep().then(why).flatten() {
                 lock(&self.state).error = Some(error);

@@ -157,9 +157,9 @@ impl<S: Default> Index<S> {
         queue
     }
 
-    fn remove(&mut self, key: &Key, turns: Turns, now: Instant) {
+    fn remove(&mut self, key: &Key, idle: Option<IdleTurns>) {
         self.by_key.remove(key);
-        let Some(idle) = turns.pause(now) else { return };
+        let Some(idle @ IdleTurns { since: now, .. }) = idle else { return };
         if self.swept_at.is_none_or(|swept_at| now >= swept_at + SHORT_YIELD) {
             self.swept_at = Some(now);
             self.idle.retain(|_, idle| idle.resume(now).is_some());
@@ -254,18 +254,16 @@ impl<S: Default> Position<S> {
         change(&mut lock(&self.queue))
     }
 
-    /// See [`Turns::end_turn`]. Does nothing if the turn has already passed on.
-    pub(crate) fn end_turn(&self, now: Instant) {
-        if self.stage == Stage::HasTurn {
-            self.with_queue(|queue| queue.turns.end_turn(now));
-        }
-    }
-
     /// See [`Turns::decide_hand_off`]. Call it once for each release.
-    pub(crate) fn decide_hand_off(&self, now: Instant) -> bool {
+    pub(crate) fn decide_hand_off(&self, was_received: bool, now: Instant) -> bool {
         // The turn has already passed on if the lock was lost.
         self.stage == Stage::HasTurn
-            && self.with_queue(|queue| queue.turns.decide_hand_off(queue.present > 1, now))
+            && self.with_queue(|queue| {
+                if was_received {
+                    queue.turns.end_turn(now);
+                }
+                queue.turns.decide_hand_off(queue.present > 1, now)
+            })
     }
 
     /// Keeps the turn, but [`wait_until_idle`](Queues::wait_until_idle) no longer waits for this position.
@@ -284,7 +282,7 @@ impl<S: Default> Drop for Position<S> {
         queue.positions -= 1;
         let is_last = queue.positions == 0 && !self.key.is_shared();
         if is_last {
-            index.remove(&self.key, queue.turns, self.queues.context.clock.now());
+            index.remove(&self.key, queue.turns.pause(|| self.queues.context.clock.now()));
         }
         let was_handed_off = is_last && queue.turns.has_handed_off();
         drop((queue, index));

@@ -20,6 +20,9 @@ impl Deliveries {
     }
 
     pub(crate) fn append(&mut self, mut later: Deliveries) {
+        if self.0.is_empty() {
+            return *self = later;
+        }
         self.0.append(&mut later.0);
     }
 
@@ -29,11 +32,15 @@ impl Deliveries {
         if self.0.is_empty() {
             return;
         }
-        let is_outermost = BACKLOG.try_with(|backlog| {
-            let mut backlog = backlog.borrow_mut();
-            let is_outermost = backlog.is_none();
-            backlog.get_or_insert_default().extend(self.0.drain(..));
-            is_outermost
+        let is_outermost = BACKLOG.try_with(|backlog| match &mut *backlog.borrow_mut() {
+            Some(backlog) => {
+                backlog.extend(self.0.drain(..));
+                false
+            }
+            none => {
+                *none = Some(std::mem::take(&mut self.0).into());
+                true
+            }
         });
         match is_outermost {
             Ok(true) => {

@@ -78,9 +78,10 @@ enum Waiters {
 }
 
 /// The [`Turns`] of a contended lock that has no local callers at the moment.
+#[derive(Clone, Copy)]
 pub struct IdleTurns {
     turns: Turns,
-    since: Instant,
+    pub since: Instant,
     until: Instant,
 }
 
@@ -155,9 +156,9 @@ impl Turns {
     }
 
     /// Returns `Some` if the nodes have just notified another client, which goes first: for a round trip, and at least for this time.
-    pub fn yield_time(&self, now: Instant) -> Option<Duration> {
-        let time = if self.yields_long(now) { LONG_YIELD } else { Duration::ZERO };
-        (self.others_wait && !self.has_handed_off()).then_some(time)
+    pub fn yield_time(&self, now: impl FnOnce() -> Instant) -> Option<Duration> {
+        let time = || if self.yields_long(now()) { LONG_YIELD } else { Duration::ZERO };
+        (self.others_wait && !self.has_handed_off()).then(time)
     }
 
     fn yields_long(&self, now: Instant) -> bool {
@@ -174,9 +175,10 @@ impl Turns {
     }
 
     /// The last local caller has left. Returns `None` if there is nothing to remember.
-    pub fn pause(self, now: Instant) -> Option<IdleTurns> {
+    pub fn pause(self, now: impl FnOnce() -> Instant) -> Option<IdleTurns> {
+        let now = (self.waiters != Waiters::NeverSeen || self.others_wait).then(now)?;
         let lifetime = match self.waiters {
-            Waiters::NeverSeen => self.others_wait.then_some(SHORT_YIELD)?,
+            Waiters::NeverSeen => SHORT_YIELD,
             Waiters::Waiting | Waiters::Served => now.since(self.busy_since).clamp(SHORT_YIELD, LONG_YIELD),
         };
         Some(IdleTurns { turns: self, since: now, until: now + lifetime })
@@ -214,10 +216,10 @@ mod tests {
         assert_eq!(in_a_row(&mut turns), 1_000, "no other client waits");
         turns.record_waiters(true);
         assert_eq!(in_a_row(&mut turns), 0, "the limit is exceeded");
-        assert!(turns.yield_time(START).is_some());
+        assert!(turns.yield_time(|| START).is_some());
         assert_eq!(in_a_row(&mut turns), MAX_HAND_OFFS as usize);
         assert!(turns.decide_hand_off(true, START));
-        assert_eq!(turns.yield_time(START), None, "after a hand-off, the next caller goes first");
+        assert_eq!(turns.yield_time(|| START), None, "after a hand-off, the next caller goes first");
         assert!(!turns.decide_hand_off(true, START + MAX_SERIES));
     }
 
@@ -225,10 +227,10 @@ mod tests {
     fn returning_client_yields_for_a_moment_only() {
         let mut turns = Turns::new(START);
         turns.record_waiters(true);
-        let idle = turns.pause(START).expect("a contended lock");
+        let idle = turns.pause(|| START).expect("a contended lock");
         for (back_after, yields) in [(Duration::ZERO, true), (SHORT_YIELD, false)] {
             let now = START + back_after;
-            assert_eq!(idle.resume(now).and_then(|turns| turns.yield_time(now)).is_some(), yields);
+            assert_eq!(idle.resume(now).and_then(|turns| turns.yield_time(|| now)).is_some(), yields);
         }
     }
 

@@ -9,6 +9,7 @@ mod timing;
 
 use std::fmt;
 use std::future::Future;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -430,7 +431,8 @@ impl Election {
             async move {
                 let won = acquire(call.clone()).await?;
                 let claim = Arc::clone(&won);
-                call.explained(|| claim.why_not_received(), Leadership::begin(&state, Guard::new(won))).await
+                let begin = pin!(Leadership::begin(&state, Guard::new(won)));
+                call.explained(|| claim.why_not_received(), begin).await
             }
         };
         let leadership = call.run(algorithm).await?;

@@ -129,10 +129,7 @@ impl ActiveClaim {
     /// usually no other client is notified. A second call does nothing, for example when a guard is dropped during
     /// its release.
     pub(super) fn request_release(self: &Arc<Self>) {
-        self.update(|state| {
-            state.position.iter().for_each(|position| position.end_turn(self.now()));
-            self.release_once(state);
-        });
+        self.update(|state| self.release_once(state, true));
     }
 
     /// Releases a lock that was acquired, but never used. That was no turn, and `hold_at_least` does not apply to it.
@@ -141,15 +138,17 @@ impl ActiveClaim {
             if !self.config.hold_at_least.is_zero() {
                 self.step(state, Event::Abandon);
             }
-            self.release_once(state);
+            self.release_once(state, false);
         });
         self.release_before_exit();
     }
 
-    fn release_once(self: &Arc<Self>, state: &mut State) {
+    fn release_once(self: &Arc<Self>, state: &mut State, was_received: bool) {
         if !std::mem::replace(&mut state.release_requested, true) {
-            let hands_off =
-                state.position.as_ref().is_some_and(|position| position.decide_hand_off(self.now()));
+            let hands_off = state
+                .position
+                .as_ref()
+                .is_some_and(|position| position.decide_hand_off(was_received, self.now()));
             self.step(state, if hands_off { Event::HandOff } else { Event::Release });
         }
         state.effects.ends_hold = true;

@@ -411,7 +411,8 @@ impl Listener for ActiveClaim {
         };
         self.update(|state| {
             state.unanswered -= 1;
-            state.effects.wakes_callers |= state.unanswered == 0 && state.claim.phase() == Phase::Over;
+            // For `release_before_exit`.
+            state.effects.wakes_callers |= state.unanswered == 0 && self.context.own_thread.is_some();
             self.step(state, Event::Answer { round, node, answer });
         });
     }

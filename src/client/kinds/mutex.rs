@@ -1,5 +1,6 @@
 //! Acquires one lock: waits for the turn in the local queue, and then runs a claim.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,7 +72,7 @@ pub(super) async fn take_if_free(call: &Call, lock: &CheckedLock) -> Option<WonL
 /// Takes the turn, unless a local caller is first, or the nodes have just notified another client.
 pub(super) fn enter_if_free(call: &Call, lock: &CheckedLock) -> Option<Position<SharedCause>> {
     let position = call.request.client.locks.try_enter(&lock.key)?;
-    position.with_queue(|queue| queue.turns.yield_time(call.now())).is_none().then_some(position)
+    position.with_queue(|queue| queue.turns.yield_time(|| call.now())).is_none().then_some(position)
 }
 
 /// Returns why the local callers of a lock do not get it, or `None` if there are none. Waits for their first result until `end`.
@@ -131,30 +132,36 @@ impl Turn {
         if client.is_closed() {
             return Err(AcquireError::Closed);
         }
-        let turns = self.position.with_queue(|queue| queue.turns);
-        let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline)
-            .waiting_since(turns.after_last_turn(self.waits_since));
-        let yield_time = turns.yield_time(request.now()).or(self.is_held.then_some(Duration::ZERO));
-        if let Some(at_least) = yield_time {
-            claim = claim.yielding_first(at_least);
-        }
         let is_fenced = matches!(purpose, Purpose::Fenced | Purpose::Leadership);
         let recovery = is_fenced.then(|| client.recovery(namespace));
         if let Some(recovery) = &recovery {
             recovery.wait_until_prepared(&*client.context.clock, deadline.ends_at()).await;
-            claim = claim.of_kind(recovery.kind());
         }
-        let active = ActiveClaim::new(
-            client.context.clone(),
-            client.claims.clone(),
-            lock,
-            claim,
-            recovery,
-            self.position,
-        );
+        let turns = self.position.with_queue(|queue| queue.turns);
+        let yield_time = turns.yield_time(|| request.now()).or(self.is_held.then_some(Duration::ZERO));
+        // In a block, so that the future does not contain the claim.
+        let active = {
+            let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline)
+                .waiting_since(turns.after_last_turn(self.waits_since));
+            if let Some(at_least) = yield_time {
+                claim = claim.yielding_first(at_least);
+            }
+            if let Some(recovery) = &recovery {
+                claim = claim.of_kind(recovery.kind());
+            }
+            ActiveClaim::new(
+                client.context.clone(),
+                client.claims.clone(),
+                lock,
+                claim,
+                recovery,
+                self.position,
+            )
+        };
+        let acquire = pin!(active.acquire());
         let won = match call {
-            Some(call) => call.explained(|| active.why_not_received(), active.acquire()).await,
-            None => active.acquire().await,
+            Some(call) => call.explained(|| active.why_not_received(), acquire).await,
+            None => acquire.await,
         };
         let won = won.map_err(|cause| cause.into_error(key, request.now()))?;
         // `shutdown` marks the client as closed before it lists the held locks. It may have missed this lock.

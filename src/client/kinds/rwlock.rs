@@ -13,6 +13,7 @@
 //! Losing the gate ends no hold.
 
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,16 +56,16 @@ pub(crate) async fn read(call: Arc<Call>) -> Result<WonLock, AcquireError> {
         if position.with_queue(|queue| number >= queue.shared.below) {
             call.begin_turn(&position);
             let is_late = call.now() + lock.config.quorum_timeout > call.ends_at();
-            let won = match call.explained(|| Some(why()), read_with_gate(&call)).await {
+            let won = match call.explained(|| Some(why()), pin!(read_with_gate(&call))).await {
                 // An attempt that the deadline has interrupted shows less than the first one.
                 Err(AcquireError::NoQuorum(_)) if is_late => break,
                 result => result?,
             };
             position.with_queue(|queue| queue.shared.below = client.claims.next_number());
-            position.end_turn(call.now());
+            position.with_queue(|queue| queue.turns.end_turn(call.now()));
             return Ok(won);
         }
-        position.end_turn(call.now());
+        position.with_queue(|queue| queue.turns.end_turn(call.now()));
         drop(position);
         if let Break(won) = try_to_read(&call, &admitted(lock)).await? {
             return Ok(won);

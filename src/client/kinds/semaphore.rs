@@ -103,7 +103,7 @@ impl Permits {
                 }
                 Ok(won) => {
                     claims.ended.push(index);
-                    waiter.position.end_turn(call.now());
+                    waiter.position.with_queue(|queue| queue.turns.end_turn(call.now()));
                     return Ok(won);
                 }
             }
