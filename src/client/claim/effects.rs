@@ -1,7 +1,7 @@
 //! What follows an update of a claim, after the unlock. A log subscriber and a metrics recorder are user code: they may block, or use
 //! this client. And a delivery locks a claim, maybe this one.
 
-use crate::client::claim::results::LogMessage;
+use crate::client::claim::results::ToLog;
 use crate::client::claim::{ActiveClaim, Effects, Purpose};
 use crate::protocol::event::{Loss, ReleaseOutcome};
 use crate::protocol::settings::Renewal;
@@ -13,15 +13,11 @@ impl ActiveClaim {
         if wakes_callers {
             self.changed.notify_waiters();
         }
-        let loss = to_log.iter().find_map(|message| match message {
-            LogMessage::Lost(loss) => Some(*loss),
-            _ => None,
-        });
-        if ends_hold || loss.is_some() {
-            self.end_hold(loss);
+        if ends_hold || to_log.loss.is_some() {
+            self.end_hold(to_log.loss);
         }
         if !self.is_gate() {
-            to_log.into_iter().for_each(|message| self.log(message));
+            self.log(&to_log);
         }
         deliveries.run();
     }
@@ -38,22 +34,22 @@ impl ActiveClaim {
         self.held.get().is_some_and(|held| held.end(loss))
     }
 
-    fn log(&self, message: LogMessage) {
+    fn log(&self, to_log: &ToLog) {
         let key = &self.key;
-        match message {
-            LogMessage::Acquired => debug!(?key, "lock acquired"),
-            LogMessage::Lost(loss) => self.log_loss(loss),
-            LogMessage::Released(outcome) => {
-                let is_gone = matches!(outcome, ReleaseOutcome::Expired | ReleaseOutcome::TakenOver)
-                    && !lock(&self.state).is_revoked;
-                if is_gone && self.end_hold(Some(Loss::KeysGone)) {
-                    warn!(?key, "lock lost: its keys were gone before the release");
-                } else {
-                    debug!(?key, ?outcome, "lock released");
-                }
-            }
-            LogMessage::HeldLong if self.purpose == Purpose::Leadership => {}
-            LogMessage::HeldLong => warn!(?key, "lock held for ten minutes; hold_at_most can limit this"),
+        if to_log.is_acquired {
+            debug!(?key, "lock acquired");
+        }
+        if to_log.is_held_long && self.purpose != Purpose::Leadership {
+            warn!(?key, "lock held for ten minutes; hold_at_most can limit this");
+        }
+        to_log.loss.into_iter().for_each(|loss| self.log_loss(loss));
+        let Some(outcome) = to_log.release else { return };
+        let is_gone = matches!(outcome, ReleaseOutcome::Expired | ReleaseOutcome::TakenOver)
+            && !lock(&self.state).is_revoked;
+        if is_gone && self.end_hold(Some(Loss::KeysGone)) {
+            warn!(?key, "lock lost: its keys were gone before the release");
+        } else {
+            debug!(?key, ?outcome, "lock released");
         }
     }
 

@@ -5,7 +5,7 @@
 //! 2. **Step.** An event goes to the claim, which returns actions. The event is a call or a drop (`calls.rs`), a timer, or the answer of a node.
 //! 3. **Submit** the commands. The lock keeps them in the order of the actions, so a release follows its `SET`.
 //! 4. **Publish** the results, the validity and the time of the next timer.
-//! 5. **Unlock,** and then run the effects (`effects.rs`): all that can call user code, or lock a claim.
+//! 5. **Unlock,** and then run the effects (`effects.rs`): all that can lock a claim, or call other user code than a waker.
 
 mod calls;
 mod causes;
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use self::results::{LogMessage, Results};
+use self::results::{Results, ToLog};
 use self::watching::Watching;
 use crate::client::cause::SharedCause;
 use crate::client::context::ClientContext;
@@ -79,7 +79,7 @@ pub(crate) struct ActiveClaim {
     /// Only written while `state` is locked.
     valid_until: AtomicU64,
     lost_at: AtomicU64,
-    /// Set when the caller gets the lock.
+    /// Set when the call has won the lock.
     held: OnceLock<HoldTimer>,
     /// Notified when a caller that waits must read the state again.
     changed: Notify,
@@ -119,11 +119,11 @@ struct State {
 #[derive(Default)]
 struct Effects {
     wakes_callers: bool,
-    /// The hold is over, or must be ended again because its caller relies on that.
+    /// Also set if the hold has ended before: another thread may not have run its effects yet.
     ends_hold: bool,
     /// Its drop can notify another client.
     position: Option<Position<SharedCause>>,
-    to_log: Vec<LogMessage>,
+    to_log: ToLog,
     deliveries: Deliveries,
 }
 
@@ -318,7 +318,7 @@ impl ActiveClaim {
         })
     }
 
-    /// Measures from now on how long the caller holds the lock.
+    /// Measures from now on how long the lock is held.
     pub(crate) fn begin_hold(&self, group: &Arc<str>) {
         if !self.is_gate() {
             let _ = self.held.set(HoldTimer::begin(&self.key, group));

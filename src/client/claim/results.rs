@@ -13,20 +13,21 @@ pub(super) struct Results {
     pub(super) released: Option<(ReleaseOutcome, Report)>,
 }
 
-#[derive(Clone, Copy)]
-pub(super) enum LogMessage {
-    Acquired,
-    Lost(Loss),
-    Released(ReleaseOutcome),
-    HeldLong,
+/// What has happened in one update.
+#[derive(Default)]
+pub(super) struct ToLog {
+    pub(super) is_acquired: bool,
+    pub(super) is_held_long: bool,
+    pub(super) loss: Option<Loss>,
+    pub(super) release: Option<ReleaseOutcome>,
 }
 
 impl Results {
     /// Returns `true` if waiting callers must check again.
-    pub(super) fn record(&mut self, notice: Notice, to_log: &mut Vec<LogMessage>) -> bool {
+    pub(super) fn record(&mut self, notice: Notice, to_log: &mut ToLog) -> bool {
         match notice {
             Notice::Won => {
-                to_log.push(LogMessage::Acquired);
+                to_log.is_acquired = true;
                 self.acquired = Some(Ok(()));
             }
             // `share_cause` has stored the result.
@@ -37,13 +38,13 @@ impl Results {
                     *extension = Some(result);
                 }
             }
-            Notice::Lost(loss) => to_log.push(LogMessage::Lost(loss)),
+            Notice::Lost(loss) => to_log.loss = Some(loss),
             Notice::Released { outcome, report, .. } => {
-                to_log.push(LogMessage::Released(outcome));
+                to_log.release = Some(outcome);
                 self.released = Some((outcome, report));
             }
             Notice::HeldLong => {
-                to_log.push(LogMessage::HeldLong);
+                to_log.is_held_long = true;
                 return false;
             }
         }
