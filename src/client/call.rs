@@ -1,6 +1,6 @@
 //! One call of a user, from its first poll until the caller has received its locks or an error. For every kind of lock, job and election:
 //!
-//! * **The call ends each wait:** at its deadline, or at the shutdown of the client.
+//! * **The call ends each wait for a lock:** at its deadline, or at the shutdown of the client.
 //! * **The call gives back each lock that the caller has not received.**
 //!
 //! A kind supplies only its *algorithm*: a future that acquires locks. All that it has belongs to this future: places in local queues,
@@ -28,7 +28,7 @@ use crate::protocol::time::Instant;
 use crate::protocol::wire::Key;
 use crate::sync::{OnDrop, lock, try_lock};
 
-/// With the interval of the watchdog, a sleeping caller delays the others by at most a second, like a paused process.
+/// With the interval of the watchdog, the first sleep of a caller delays the others by about a second, like a paused process.
 const FIRST_BOUND: Duration = Duration::from_millis(500);
 
 pub(crate) struct Call {
@@ -38,7 +38,10 @@ pub(crate) struct Call {
     /// Orders the calls of a client by their arrival.
     number: u64,
     arrival: Instant,
-    deadline: AcquireDeadline,
+    /// Without its extensions: see [`ends_at`](Call::ends_at).
+    pub(super) deadline: AcquireDeadline,
+    /// See [`continued`](Call::continued).
+    is_continued: bool,
     state: Mutex<CallState>,
 }
 
@@ -106,6 +109,7 @@ impl Call {
             lock: request.check()?,
             number,
             arrival: now,
+            is_continued: false,
             deadline,
             state,
         }))
@@ -122,7 +126,8 @@ impl Call {
         is_in_time
     }
 
-    /// The next call of a caller that goes on waiting after a timeout. It keeps its places and its bound.
+    /// The next call of a caller that goes on waiting after a timeout. It keeps its arrival, its place in the wait lists and its
+    /// bound. Its deadline only ends a wait, and does not shorten the bound.
     pub(crate) fn continued(&self, timeout: Duration) -> Arc<Call> {
         let CallState { waits_since, bound, .. } = *lock(&self.state);
         let (deadline, state) =
@@ -133,6 +138,7 @@ impl Call {
             lock: lock.clone(),
             number: *number,
             arrival: *arrival,
+            is_continued: true,
             deadline,
             state: state.into(),
         })
@@ -198,12 +204,14 @@ impl Call {
         let Activity::Asleep { since } = state.activity else {
             unreachable!("only a sleeper loses its algorithm")
         };
-        if is_over || (self.deadline == AcquireDeadline::Once && state.has_slept && state.bound == max_bound)
-        {
-            return Err(state.error.take().unwrap_or_else(|| self.no_answer()));
-        }
-        let bound = now.since(since).saturating_mul(2).min(max_bound);
+        let is_last_try =
+            self.deadline == AcquireDeadline::Once && state.has_slept && state.bound == max_bound;
+        let (error, bound) =
+            (state.error.take(), now.since(since).saturating_mul(2).clamp(FIRST_BOUND, max_bound));
         *state = CallState { has_slept: true, ..CallState::new(state.waits_since, bound) };
+        if is_over || is_last_try {
+            return Err(error.unwrap_or_else(|| self.no_answer()));
+        }
         drop(state);
         debug!(key = ?self.lock.key, ?bound, "call starts again, because its future was not polled");
         Ok(())
@@ -214,16 +222,12 @@ impl Call {
     }
 
     /// The default timeout stands still while the client waits for restarted nodes, so a later result can be later.
-    pub(crate) fn deadline(&self) -> AcquireDeadline {
+    pub(crate) fn ends_at(&self) -> Instant {
         let mut deadline = self.deadline;
         if matches!(deadline, AcquireDeadline::DefaultTimeout { .. }) {
             deadline.extend_for_restarts(&lock(&self.request.client.context.restart_waits));
         }
-        deadline
-    }
-
-    pub(crate) fn ends_at(&self) -> Instant {
-        self.deadline().ends_at()
+        deadline.ends_at()
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -290,10 +294,12 @@ impl Call {
 
     /// The call begins to use its turn. Returns its place in the wait lists of the nodes.
     pub(crate) fn begin_turn<S: Default>(&self, position: &Position<S>) -> Instant {
+        // Not both locks at once: a queue wakes calls under its lock.
+        let own = lock(&self.state).waits_since;
+        let place = position.with_queue(|queue| queue.turns.take_place(own));
         let mut state = lock(&self.state);
-        state.has_had_turn = true;
-        state.waits_since = position.with_queue(|queue| queue.turns.take_place(state.waits_since));
-        state.waits_since
+        (state.has_had_turn, state.waits_since) = (true, place);
+        place
     }
 }
 
@@ -348,7 +354,9 @@ impl<F: Send> Watched for Running<F> {
                 call.wake_by_ref();
             }
             Activity::Overdue { since }
-                if now >= since + state.bound || call.is_over() || call.request.client.is_closed() =>
+                if now >= since + state.bound
+                    || (call.is_over() && !call.is_continued)
+                    || call.request.client.is_closed() =>
             {
                 state.activity = Activity::Asleep { since };
                 drop(state);

@@ -1,5 +1,5 @@
 //! The local queue. Of all callers of one `Redlock` and its clones, only one at a time has the *turn* to ask the nodes for a lock. The
-//! others wait here, in the order of their numbers.
+//! others wait here, in the order of their numbers. Only readers all have a turn at once.
 //!
 //! A free turn is only offered: the first caller takes it when it is polled. So a call that starts again is still ahead of later ones.
 
@@ -233,13 +233,12 @@ impl<S: Default> Position<S> {
             return;
         }
         let mut queue = lock(&self.queue);
-        match stage {
-            Stage::Joined(number) | Stage::Waiting(number) => _ = queue.line.remove(&number),
-            Stage::HasTurn | Stage::Over => {
-                let before = queue.turns.leave(|| self.queues.context.clock.now());
-                queue.pass_over(before);
-                queue.is_turn_taken = false;
-            }
+        if let Stage::Joined(number) | Stage::Waiting(number) = stage {
+            queue.line.remove(&number);
+        } else {
+            let before = queue.turns.leave(|| self.queues.context.clock.now());
+            queue.pass_over(before);
+            queue.is_turn_taken = false;
         }
         queue.present -= usize::from(!matches!(stage, Stage::Joined(_)));
         let next = queue.next().and_then(|next| queue.line.get_mut(&next)?.waker.take());

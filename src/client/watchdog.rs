@@ -12,7 +12,8 @@ use crate::sync::lock;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) trait Watched: Send + Sync {
-    /// Returns `true` if the caller was found asleep. It is rarely the only one, so the next check of each call `is_thorough`.
+    /// Returns `true` if the caller was found asleep. It is rarely the only one, so the next check `is_thorough`: it also
+    /// wakes the calls that only wait in a local queue.
     fn check(&self, now: Instant, is_thorough: bool) -> bool;
 }
 

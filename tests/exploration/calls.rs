@@ -270,6 +270,42 @@ fn received_lock_stays_while_run_is_not_polled() {
     });
 }
 
+/// It needs more than the 10 s of one call.
+#[test]
+fn candidate_polled_every_six_seconds_is_elected() {
+    in_paused_time(async {
+        let scene = Scene::new(Kind::Election).await;
+        let result = timeout(secs(60), with_pauses(scene.call(0, None), || Some(secs(6)))).await;
+        assert!(matches!(result, Ok(Ok(true))), "{result:?}");
+    });
+}
+
+#[test]
+fn unpolled_job_that_is_done_blocks_no_other_machine() {
+    each(1..=3, async |point| {
+        let scene = Scene::new(Kind::Once).await;
+        let job = |client: &Redlock| client.once("x").slot("0").wait().run(async |_| ());
+        assert_eq!(job(&scene.ours).await.expect("free"), Once::Ran(()));
+        let other = scene.at(ms(100), timeout(secs(2), job(&scene.nodes.redlock())));
+        let ((_, has_paused), other) = join!(scene.pause_at(point, secs(5), job(&scene.ours)), other);
+        assert!(has_paused && matches!(other, Ok(Ok(Once::Skipped(_)))), "{other:?}");
+    });
+}
+
+/// Guarantee: Limited wait
+#[test]
+fn job_stops_reading_its_record_after_the_timeout() {
+    in_paused_time(async {
+        let scene = Scene::new(Kind::Once).await;
+        let mut job = pin!(scene.ours.once("x").slot("0").acquire_timeout(secs(1)).run(async |_| ()));
+        assert!(futures::poll!(&mut job).is_pending());
+        (0..3).for_each(|node| scene.nodes.stall(node));
+        assert_eq!(scene.nodes.keys(0), ["redlock:once:x:0"]);
+        let result = timeout(secs(3), job).await;
+        assert!(matches!(result, Ok(Err(RunError::Acquire(AcquireError::NoQuorum(_))))), "{result:?}");
+    });
+}
+
 /// If it started again, it would find its own record, and no machine would run the slot.
 /// Guarantee: Sleeping callers
 #[test]

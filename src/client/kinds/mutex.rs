@@ -43,7 +43,7 @@ pub(crate) async fn take(call: &Call, lock: &CheckedLock) -> Result<WonLock, Acq
                 position
             }
         };
-        match claim(call, lock, call.deadline(), position).await {
+        match claim(call, lock, call.deadline, position).await {
             // The lock has expired before this future was polled. The caller was admitted, so it is not refused now.
             Err(AcquireError::TooLate(_)) if !call.is_over() => max_waiters = usize::MAX,
             result => return result,
@@ -63,7 +63,8 @@ pub(crate) async fn try_take(call: &Call, lock: &CheckedLock, end: Instant) -> R
     }
 }
 
-/// Acquires a lock if it is free and, as far as this client knows, no other caller waits for it.
+/// Acquires a lock if it is free and, as far as this client knows, no other caller waits for it. After an error, a later
+/// [`take`] finds the reason.
 pub(super) async fn take_if_free(call: &Call, lock: &CheckedLock) -> Option<WonLock> {
     let position = enter_if_free(call, lock)?;
     claim(call, lock, AcquireDeadline::OnceUntil(call.ends_at()), position).await.ok()

@@ -47,12 +47,14 @@ pub(crate) async fn read(call: Arc<Call>) -> Result<WonLock, AcquireError> {
         Break(won) => return Ok(won),
         Continue(denial) => denial,
     };
-    let gate = lock.key.gate();
+    let (gate, mut max_waiters) = (lock.key.gate(), call.request.max_waiters);
     let why = || local_error(&call).unwrap_or_else(|| denial.duplicate());
     while !call.is_over() {
         let number = client.claims.next_number();
         let mut position = call.join(&client.readers, &gate);
-        call.wait_for_turn(&mut position, call.request.max_waiters, || Some(why())).await?;
+        call.wait_for_turn(&mut position, max_waiters, || Some(why())).await?;
+        // A reader that has waited is not refused if it must wait again.
+        max_waiters = usize::MAX;
         if position.with_queue(|queue| number >= queue.shared.below) {
             call.begin_turn(&position);
             let is_late = call.now() + lock.config.quorum_timeout > call.ends_at();

@@ -80,17 +80,18 @@ impl Permits {
         let why = || self.why(&call, failure.as_ref());
         call.wait_for_turn(&mut waiter.position, max_waiters - 1, why).await?;
         let since = call.begin_turn(&waiter.position);
-        let inherited = waiter.position.with_queue(|queue| queue.shared.take());
-        if inherited.as_ref().is_some_and(|claims| !claims.serve(&call, self.count)) {
-            // What they have seen ends with them.
-            failure = self.why(&call, failure.as_ref());
-        }
-        let claims = match inherited.filter(|claims| claims.serve(&call, self.count)) {
-            Some(claims) => waiter.claims.insert(claims.continued(&call.request, since)),
-            None => {
-                waiter.claims.insert(PermitClaims::begin(&call.request, self.locks(&call).collect(), since))
+        let claims = match waiter.position.with_queue(|queue| queue.shared.take()) {
+            Some(claims) if claims.serve(&call, self.count) => claims.continued(&call.request, since),
+            other_claims => {
+                // What they have seen ends with them.
+                if other_claims.is_some() {
+                    failure = self.why(&call, failure.as_ref());
+                }
+                drop(other_claims);
+                PermitClaims::begin(&call.request, self.locks(&call).collect(), since)
             }
         };
+        let claims = waiter.claims.insert(claims);
         while let Some((index, result)) =
             call.wait(|| self.why(&call, failure.as_ref()), claims.running.next()).await?
         {
@@ -135,7 +136,7 @@ impl Permits {
         let begin = usize::try_from(begin).expect("less than the number of permits");
         let permits =
             || (begin..self.count).chain(0..begin).map(|index| self.lock(namespace, &call.lock, index));
-        let is_try = call.deadline() == AcquireDeadline::Once;
+        let is_try = call.deadline == AcquireDeadline::Once;
         let enter = |permit: CheckedLock| {
             // As for a mutex, only `try_acquire` overtakes a client that was just notified.
             let position =
