@@ -54,7 +54,7 @@ struct CallState {
     caller: Option<Waker>,
     /// The algorithm has had a turn, so others may be waiting for it.
     has_had_turn: bool,
-    /// A call that starts again is not refused by `max_waiters`.
+    /// The call has started again. `max_waiters` does not refuse it then.
     has_slept: bool,
     /// Why the call had no lock yet when it was found asleep.
     error: Option<AcquireError>,
@@ -346,7 +346,8 @@ impl<F: Send> Watched for Running<F> {
         let (call, Some(mut algorithm)) = (&self.call, try_lock(&self.algorithm)) else { return false };
         let mut state = lock(&call.state);
         match state.activity {
-            Activity::Polled if !state.has_had_turn && !is_thorough => {}
+            // Long bounds must not add up in a local queue, so a former sleeper is woken there, too.
+            Activity::Polled if !state.has_had_turn && !state.has_slept && !is_thorough => {}
             // A healthy waiter is not polled either, until it is woken. And the timers of a blocked runtime do not wake it.
             Activity::Polled | Activity::Woken => {
                 state.activity = Activity::Overdue { since: now };

@@ -292,6 +292,20 @@ fn unpolled_job_that_is_done_blocks_no_other_machine() {
     });
 }
 
+#[test]
+fn job_runs_if_the_nodes_restart_before_it_has_read_its_record() {
+    each([false, true], async |waits| {
+        let scene = Scene::new(Kind::Once).await;
+        let job = scene.ours.once("x").slot("0");
+        let mut job = pin!(if waits { job.wait() } else { job }.run(async |_| ()));
+        assert!(futures::poll!(&mut job).is_pending());
+        (0..3).for_each(|node| scene.nodes.stall(node));
+        poll_for(ms(10), &mut job).await;
+        (0..3).for_each(|node| scene.nodes.restart_empty(node));
+        assert_eq!(job.await.expect("the nodes can vote again"), Once::Ran(()));
+    });
+}
+
 /// Guarantee: Limited wait
 #[test]
 fn job_stops_reading_its_record_after_the_timeout() {
