@@ -16,7 +16,7 @@
 //! | `lanes.rs` | what waiting readers, and the waiters of a semaphore, pass on to each other |
 //! | `mod.rs` | the client, and its shutdown |
 //! | `request.rs` | which lock a caller wants, and its settings |
-//! | `call.rs` | one call of a user. It ends each wait, and gives back what the caller has not received |
+//! | `call.rs` | one call of a user. It ends each wait for a lock, and gives back what the caller has not received |
 //! | `kinds/` | the algorithms that a call runs: mutex, set, semaphore, readers and writers |
 //!
 //! Each file uses only files above it.
