@@ -256,6 +256,10 @@ impl Checker {
             Note::Told { client, notice: Notice::Won } => {
                 let seen = &mut self.seen[*client];
                 (seen.released, seen.valid_until) = (None, world.holds_until(*client));
+                // Votes can be deleted before their answers arrive. Such a late winner takes the lock from nobody.
+                if !world.scope().forbids_two_holders && !world.is_on_a_majority(*client) {
+                    return Ok(());
+                }
                 for (other, seen) in self.seen.iter_mut().enumerate() {
                     if other != *client
                         && !world.scope().are_readers(other, *client)

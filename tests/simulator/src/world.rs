@@ -236,6 +236,12 @@ impl World {
         standing
     }
 
+    /// Whether a majority of the nodes has the key of a client that holds the lock.
+    pub(super) fn is_on_a_majority(&self, client: ClientIndex) -> bool {
+        let held = self.claim(client).and_then(Claim::value);
+        self.standing().iter().filter(|(_, value, _)| Some(value) == held).count() > self.servers.len() / 2
+    }
+
     /// Whether no command, answer or claim is left.
     pub fn is_quiet(&self) -> bool {
         let idle = |client: &Part<Client>| {

@@ -114,13 +114,18 @@ fn histories_of_readers_have_no_violations() {
 /// After an operator has deleted the lock, a writer can overlap a reader. But that reader must not be renewed.
 #[test]
 fn deleted_readers_stay_lost() {
-    for seed in 0..histories() / 2 {
+    // A client wins with deleted votes, after another client has won with new ones. That other client can be renewed.
+    const LATE_WINNER: u64 = 1_773;
+    for seed in (0..histories() / 2).chain([LATE_WINNER]) {
         let mut scope = Scope::drawn(seed, Mutant::FormerReadersReturn.kinds(), None);
         scope.draw_readers(seed);
         scope.forbids_two_holders = false;
         let history = live(&Arc::new(scope), &mut Seeded::new(seed), STEPS);
         assert!(history.violation.is_none(), "seed {seed}: {}", history.shrunk());
     }
+    let mutant = Mutant::FormerReadersReturn;
+    let renewed = random(7_648, mutant.kinds(), Some(mutant), STEPS);
+    assert!(matches!(renewed.violation, Some(Violation::ExtendedOverAnother(_))), "{renewed}");
 }
 
 /// Sentinels replace masters, and return to former ones, which lack the locks and fencing tokens of the time in between.
@@ -303,7 +308,7 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::DriftIgnored, 44),
     (Mutant::TooLateUnnoticed, 15),
     (Mutant::LateExtensionCounts, 20),
-    (Mutant::HealedCountsAtOnce, 5_898),
+    (Mutant::HealedCountsAtOnce, 40_504),
     (Mutant::OneDenialIsALoss, 4),
     (Mutant::SilenceIsANo, 22),
     (Mutant::ReleaseOnFailedExtension, 18),
@@ -362,7 +367,13 @@ const SEEDS: &[(Mutant, u64)] = &[
 fn every_planted_mistake_is_found() {
     let is_found = |mutant: &Mutant| {
         let seed = SEEDS.iter().find(|(other, _)| other == mutant).map(|(_, seed)| *seed);
-        seed.is_some_and(|seed| random(seed, mutant.kinds(), Some(*mutant), STEPS).violation.is_some())
+        let Some(seed) = seed else { return false };
+        let history = random(seed, mutant.kinds(), Some(*mutant), STEPS);
+        // The violation must come from the mistake, and not from a rule that blames a correct client.
+        let correct = Arc::new(Scope { mutant: None, ..(*history.scope).clone() });
+        let without = live(&correct, &mut Replay::new(history.steps.iter().copied()), usize::MAX);
+        assert!(without.violation.is_none(), "seed {seed} also fails without {mutant:?}: {without}");
+        history.violation.is_some()
     };
     let missed: Vec<_> = Mutant::ALL.into_iter().filter(|mutant| !is_found(mutant)).collect();
     assert!(
