@@ -2,13 +2,14 @@
 //! memory and answer late, and time is paused, so each run is the same.
 
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 
+use futures::poll;
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{Backoff, Guard, Mutex, Redlock};
 use tokio::time::sleep;
 
-use crate::common::ms;
+use crate::common::{ms, slow_nodes};
 
 /// The state of the nodes when a future is created.
 #[derive(Clone, Copy, Debug)]
@@ -204,4 +205,13 @@ async fn acquire_dropped_at_any_poll_leaves_no_keys() {
         nodes.assert_nothing_left();
         assert!(redlock.mutex("a").try_acquire().await.expect("answered").is_some(), "after {polls} polls");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_behind_a_cancelled_call_gets_the_lock() {
+    let mutex = slow_nodes().redlock().mutex("a");
+    let (mut first, mut second) = (Box::pin(mutex.acquire()), pin!(mutex.try_acquire()));
+    assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
+    drop(first);
+    assert!(second.await.expect("answered").is_some());
 }

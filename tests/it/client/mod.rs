@@ -4,7 +4,7 @@
 mod blocking;
 mod cancellation;
 mod dropped_guards;
-mod error_causes;
+mod errors;
 mod getting_started;
 mod input_limits;
 mod logging;

@@ -2,12 +2,12 @@
 
 use std::pin::pin;
 
-use futures::FutureExt;
+use futures::{FutureExt, poll};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, ExtendError, ReleaseError, Renewal, RunError};
-use tokio::time::sleep;
+use redlock_quorum::{AcquireError, AnyLock, ExtendError, ReleaseError, Renewal, RunError};
+use tokio::time::{sleep, timeout};
 
-use crate::common::{ms, secs};
+use crate::common::{ms, secs, slow_nodes};
 
 #[tokio::test(start_paused = true)]
 async fn wait_that_ends_before_any_request_reports_held() {
@@ -98,4 +98,33 @@ async fn lock_of_an_unpolled_future_ends_with_its_ttl() {
         .await
         .expect("held");
     assert!(acquiring.await.expect("it tries again").remaining() > ms(900));
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_behind_an_unpolled_call_gets_the_lock() {
+    let mutex = slow_nodes().redlock().fenced_mutex("a");
+    let mut first = pin!(mutex.acquire());
+    assert!(poll!(&mut first).is_pending());
+    let tried = timeout(ms(2_000), mutex.try_acquire()).await.expect("it does not wait for the first call");
+    assert!(tried.expect("no error").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unpolled_call_tries_again_within_its_timeout() {
+    let nodes = slow_nodes();
+    let redlock = nodes.redlock();
+    let locks: [AnyLock; 3] =
+        [redlock.mutex("a").into(), redlock.mutex_all(["a", "b"]).into(), redlock.semaphore("a", 1).into()];
+    for lock in locks {
+        let guard = lock.acquire().await.expect("free");
+        let mut call = pin!(lock.run(async |lock| lock.remaining()));
+        assert!(poll!(&mut call).is_pending());
+        drop(guard);
+        assert!(poll!(&mut call).is_pending());
+        // The nodes grant the lock, and it expires.
+        sleep(ms(12_000)).await;
+        assert!(call.await.expect("18 s are left") > ms(9_000));
+        sleep(ms(10)).await;
+        nodes.assert_nothing_left();
+    }
 }

@@ -1,16 +1,18 @@
 //! The command `redlock`, with real servers and real processes.
 
+mod bootstrap_and_reconfigure;
 mod container;
 mod end_of_lock;
-mod lookup;
+mod escaped_names;
+mod find_by_name;
 mod messages;
-mod names;
 mod nested;
 mod once;
-mod operators;
+mod read_and_write;
 mod recipes;
 mod run;
 mod signals;
+mod status_and_release;
 mod terminal;
 mod unreachable;
 

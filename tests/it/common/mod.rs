@@ -1,6 +1,7 @@
 //! Helpers that several files need. [`backend`] runs one scenario in memory and on Redis. The crate `harness` starts the servers.
 
 pub(crate) mod backend;
+pub(crate) mod busy_locks;
 
 use std::ops::Range;
 use std::process::Command;
@@ -8,8 +9,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::proxy::Proxy;
-use harness::{Cluster, PROMPT, Server, promptly, soon, until};
-use redlock_quorum::{Guard, Mutex, Redlock, RedlockBuilder, ReleaseError};
+use harness::{Cluster, PROMPT, Server, promptly, soon, until, until_all_have_answered};
+use redlock_quorum::testing::MemoryNodes;
+use redlock_quorum::{AcquireError, Guard, Mutex, Redlock, RedlockBuilder, ReleaseError, Report};
 use tokio::runtime::{Builder, Runtime};
 
 pub(crate) const MINUTE: Duration = secs(60);
@@ -56,6 +58,36 @@ pub(crate) async fn all_vote(redlock: &Redlock) {
     .await;
 }
 
+/// Returns the report of an acquire call that finds no majority.
+pub(crate) async fn without_quorum(mutex: Mutex) -> Report {
+    match promptly(mutex.acquire()).await {
+        Err(AcquireError::NoQuorum(report)) => *report,
+        other => panic!("no majority is reachable, but: {other:?}"),
+    }
+}
+
+/// Waits until the client has reconnected, and can acquire a lock.
+pub(crate) async fn works_again(redlock: &Redlock, cluster: &Cluster) {
+    released(in_the_end(redlock.mutex("afterwards")).await).await.expect("the lock was held");
+    cluster.assert_nothing_left().await;
+}
+
+/// Waits until every node grants locks again.
+pub(crate) async fn until_all_grant(redlock: &Redlock) {
+    soon(PROMPT * 2, async {
+        loop {
+            let Ok(guard) = redlock.mutex("afterwards").wait_forever().acquire().await else { continue };
+            until_all_have_answered(&guard).await;
+            let all = guard.acquire_report().granted() == guard.acquire_report().nodes().len();
+            let _ = guard.release().await;
+            if all {
+                return;
+            }
+        }
+    })
+    .await;
+}
+
 // ── servers ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 pub(crate) async fn proxies_before(cluster: &Cluster) -> Vec<Proxy> {
@@ -89,6 +121,13 @@ pub(crate) async fn connections_to(server: &Server) -> Vec<String> {
     let clients: String = server.type_in("CLIENT LIST").await;
     let ours = clients.lines().filter(|line| line.contains("user=locks"));
     ours.map(|line| line.split(' ').next().expect("an id").to_owned()).collect()
+}
+
+/// Three nodes in memory, which answer after a millisecond.
+pub(crate) fn slow_nodes() -> MemoryNodes {
+    let nodes = MemoryNodes::seeded(3, 1);
+    (0..3).for_each(|node| nodes.delay(node, ms(1)));
+    nodes
 }
 
 // ── runtimes, seeds and child processes ─────────────────────────────────────────────────────────────────────────────────

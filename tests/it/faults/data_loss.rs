@@ -14,7 +14,7 @@ use redlock_quorum::{
     AnyLock, Guard, NodeConfig, Redlock, RedlockBuilder, Renewal, RestartProtection, WaitBy,
 };
 
-use super::restart::{BLIND, blind};
+use super::restart_protection::{BLIND, blind};
 use crate::common::{all_vote, ms, type_into};
 
 /// The ttl of all locks, and the `max_ttl`. Locks are not renewed, and servers do not report changed keys. Otherwise the holder

@@ -2,21 +2,14 @@
 //! change nothing. If a majority has errors, there is no quorum. When the errors end, clients recover by themselves.
 
 use std::io::Write;
-use std::net::{TcpListener, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::net::TcpListener;
 use std::thread;
 use std::time::Duration;
 
-use futures::future::join_all;
-use harness::proxy::{Direction, Proxy};
-use harness::{
-    Cluster, LONG_TTL, PROMPT, SHORT_TTL, SHORT_WAIT, Server, promptly, soon, until, until_all_have_answered,
-};
-use redlock_quorum::RestartProtection::Off;
+use harness::{Cluster, LONG_TTL, SHORT_WAIT, promptly, until, until_all_have_answered};
 use redlock_quorum::{AcquireError, Redlock, RedlockBuilder};
 
-use crate::common::{acquired, type_into};
+use crate::common::{type_into, until_all_grant};
 
 const KEY: &str = "redlock:job";
 
@@ -76,7 +69,7 @@ async fn is_a_missing_vote(cluster: &Cluster, redlock: &Redlock, trouble: &Troub
     assert_eq!(named, 2, "{report:#}");
 
     type_into(&cluster.servers[..2], trouble.end).await;
-    until_all_vote(redlock).await;
+    until_all_grant(redlock).await;
     cluster.assert_nothing_left().await;
 }
 
@@ -160,22 +153,6 @@ pub(super) fn as_default_user(cluster: &Cluster) -> RedlockBuilder {
     harness::over(cluster.addresses())
 }
 
-/// Waits until every node grants locks again.
-async fn until_all_vote(redlock: &Redlock) {
-    soon(PROMPT * 2, async {
-        loop {
-            let Ok(guard) = redlock.mutex("afterwards").wait_forever().acquire().await else { continue };
-            until_all_have_answered(&guard).await;
-            let all = guard.acquire_report().granted() == guard.acquire_report().nodes().len();
-            let _ = guard.release().await;
-            if all {
-                return;
-            }
-        }
-    })
-    .await;
-}
-
 /// Guarantee: Automatic renewal
 #[tokio::test]
 async fn held_lock_on_servers_out_of_memory_can_be_extended() {
@@ -221,7 +198,7 @@ async fn key_of_another_type_is_a_foreign_lock_and_not_deleted() {
         assert_eq!(server.type_in::<String>("TYPE redlock:job").await, "list");
     }
     type_into(&cluster.servers, WRONG_TYPE.end).await;
-    until_all_vote(&redlock).await;
+    until_all_grant(&redlock).await;
 }
 
 #[tokio::test]
@@ -248,7 +225,7 @@ async fn server_that_cannot_save_refuses_with_the_reason() {
     let diagnosis = promptly(redlock.diagnose()).await;
     assert_eq!(diagnosis.voting(), 1, "{diagnosis:#}");
     type_into(&cluster.servers[..2], &["CONFIG SET stop-writes-on-bgsave-error no"]).await;
-    until_all_vote(&redlock).await;
+    until_all_grant(&redlock).await;
     cluster.assert_nothing_left().await;
 }
 
@@ -275,7 +252,7 @@ async fn server_blocked_by_a_script_is_a_missing_vote() {
     until("a missing vote because of the script", is_blocked).await;
     type_into(&cluster.servers[..1], &["SCRIPT KILL"]).await;
     endless.await.expect("no panic");
-    until_all_vote(&redlock).await;
+    until_all_grant(&redlock).await;
     cluster.assert_nothing_left().await;
 }
 
@@ -309,42 +286,8 @@ async fn server_without_free_connections_is_down_with_a_reason() {
     let error = error.expect_err("the server has no free connection").to_string();
     assert!(error.contains("max number of clients reached: raise maxclients"), "{error}");
     places(100).await;
-    until_all_vote(&redlock).await;
+    until_all_grant(&redlock).await;
     cluster.assert_nothing_left().await;
-}
-
-#[tokio::test]
-async fn connection_killed_between_two_calls_is_replaced() {
-    let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
-    let guard = promptly(redlock.mutex("job").ttl(SHORT_TTL).acquire()).await.expect("free");
-    for _ in 0..5 {
-        join_all(cluster.servers.iter().map(Server::kill_clients)).await;
-        until_all_vote(&redlock).await;
-        assert!(guard.is_valid());
-    }
-    promptly(guard.release()).await.expect("the lock was held");
-    cluster.assert_nothing_left().await;
-}
-
-#[tokio::test]
-async fn connection_killed_during_a_call_leaves_no_keys() {
-    let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
-    for _ in 0..10 {
-        // The servers receive the `SET` commands, but do not answer before the connections are closed.
-        type_into(&cluster.servers, &["CLIENT PAUSE 60000 WRITE"]).await;
-        let mutex = redlock.mutex("job");
-        let attempt = tokio::spawn(async move { mutex.acquire().await.map(drop) });
-        let waiting = async || cluster.servers[0].info("clients", "blocked_clients").await != "0";
-        until("a command that waits", waiting).await;
-        join_all(cluster.servers.iter().map(Server::kill_clients)).await;
-        type_into(&cluster.servers, &["CLIENT UNPAUSE"]).await;
-        let _ = promptly(attempt).await.expect("no panic");
-        cluster.assert_nothing_left().await;
-    }
-    until_all_vote(&redlock).await;
-    assert_eq!(cluster.ours().await, []);
 }
 
 #[tokio::test]
@@ -366,7 +309,7 @@ async fn server_loading_its_data_cannot_vote() {
     let error = promptly(alone).await.expect_err("it reads its data");
     assert!(error.to_string().contains("LOADING"), "{error}");
     read_the_rest(&cluster).await;
-    until_all_vote(&redlock).await;
+    until_all_grant(&redlock).await;
     promptly(guard.release()).await.expect("the lock was held");
     cluster.assert_nothing_left().await;
 }
@@ -418,78 +361,6 @@ async fn release_refused_by_a_server_is_repeated() {
 }
 
 #[tokio::test]
-async fn server_with_only_resp2_can_be_a_node() {
-    let cluster = Cluster::start_with(3, &["--rename-command", "HELLO", ""]).await;
-    let redlock = promptly(cluster.builder().connect()).await.expect("RESP2 is enough");
-    let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
-    promptly(guard.extend(LONG_TTL)).await.expect("held");
-    let seen = promptly(redlock.mutex("job").inspect()).await.expect("answered");
-    assert!(seen.by_majority());
-    promptly(guard.release()).await.expect("the lock was held");
-    cluster.assert_nothing_left().await;
-}
-
-#[tokio::test]
-async fn extension_with_a_missing_script_is_not_resent_after_release() {
-    let cluster = Cluster::start(1).await;
-    let server = &cluster.servers[0];
-    let proxy = Proxy::before(server.port()).await;
-    let hour = Duration::from_secs(3_600);
-    let builder = harness::over([proxy.address()]).ttl(hour).max_ttl(hour).node_timeout(PROMPT);
-    let redlock = promptly(builder.connect()).await.expect("all nodes are reachable");
-    let mutex = redlock.mutex("job").hold_at_least(LONG_TTL);
-    let guard = promptly(mutex.acquire()).await.expect("free");
-    server.type_in::<()>("SCRIPT FLUSH").await;
-    proxy.hold([Direction::ToClient]);
-    assert!(futures::poll!(std::pin::pin!(guard.extend(hour))).is_pending());
-    let refused = async || {
-        server.calls("evalsha").await > 0
-            && !server.info("commandstats", "cmdstat_evalsha").await.contains("failed_calls=0")
-    };
-    until("the extension that finds no script", refused).await;
-    // Another client loads the scripts, so that the release is executed at once.
-    let _other = cluster.redlock().await;
-    let release = tokio::spawn(guard.release());
-    let lingers = async || server.expiry(KEY).await.is_some_and(|left| left <= LONG_TTL);
-    until("a key with a short ttl", lingers).await;
-    proxy.release([Direction::ToClient]);
-    promptly(release).await.expect("no panic").expect("the lock was held");
-    until("the answers to all commands", async || redlock.mutex("job").inspect().await.is_ok()).await;
-    assert!(
-        server.expiry(KEY).await.is_none_or(|left| left <= LONG_TTL),
-        "the late extension restored the ttl of an hour"
-    );
-}
-
-/// A proxy may always answer that a script is missing, even right after the client has sent it. The client must not send the
-/// script forever. It sends a single release twice. It sends a batch twice, and then each release by itself.
-#[tokio::test]
-async fn script_reported_missing_each_time_is_not_sent_forever() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("bound").to_string();
-    let scripts = Arc::new(AtomicUsize::new(0));
-    let counted = scripts.clone();
-    thread::spawn(move || lack_every_script(&listener, &counted));
-    // Pending releases are repeated after a node timeout, which is longer than this test.
-    let builder = Redlock::builder()
-        .nodes([address])
-        .restart_protection(Off)
-        .ttl(PROMPT * 4)
-        .max_ttl(PROMPT * 4)
-        .node_timeout(PROMPT);
-    let redlock = promptly(builder.connect()).await.expect("the server answers");
-    for (locks, most) in [(1, 2), (8, 2 + 8)] {
-        let guards = join_all((0..locks).map(|job| acquired(redlock.mutex(format!("job-{job}"))))).await;
-        let before = scripts.load(Ordering::Relaxed);
-        for release in join_all(guards.into_iter().map(|guard| promptly(guard.release()))).await {
-            let error = release.expect_err("refused");
-            assert!(error.report().nodes()[0].in_words().contains("NOSCRIPT"), "{error:#}");
-        }
-        assert_eq!(scripts.load(Ordering::Relaxed) - before, most, "for {locks} locks");
-    }
-}
-
-#[tokio::test]
 async fn server_reply_with_the_password_is_shown_without_it() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = format!("redis://:secret@{}", listener.local_addr().expect("bound"));
@@ -504,33 +375,4 @@ async fn server_reply_with_the_password_is_shown_without_it() {
     });
     let error = promptly(Redlock::connect(address)).await.expect_err("no server can be in this mode");
     assert!(error.to_string().contains("is in ***\\u{1b}[2J mode"), "{error}");
-}
-
-/// Answers `OK` to every command except scripts. Runs until the process ends.
-fn lack_every_script(listener: &TcpListener, scripts: &AtomicUsize) {
-    thread::scope(|connections| {
-        for stream in listener.incoming() {
-            connections.spawn(|| answer(&stream.expect("a connection"), scripts));
-        }
-    });
-}
-
-fn answer(mut stream: &TcpStream, scripts: &AtomicUsize) {
-    stream.set_nodelay(true).expect("a connection");
-    let mut parser = redis::Parser::new();
-    while let Ok(redis::Value::Array(command)) = parser.parse_value(stream) {
-        let redis::Value::BulkString(name) = &command[0] else { panic!("no command: {command:?}") };
-        let reply: &[u8] = match &name[..] {
-            b"EVAL" | b"EVALSHA" => {
-                // Scripts that only read a key have fewer arguments.
-                let is_release = command.len() > 4;
-                scripts.fetch_add(usize::from(is_release), Ordering::Relaxed);
-                b"-NOSCRIPT No matching script\r\n"
-            }
-            _ => b"+OK\r\n",
-        };
-        if stream.write_all(reply).is_err() {
-            return;
-        }
-    }
 }

@@ -9,6 +9,7 @@ use harness::{Cluster, LONG_TTL, SHORT_TTL, Server, one_at_a_time, promptly};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::Renewal;
+use redlock_quorum::testing::MemoryNodes;
 
 use crate::common::{acquired, in_the_end, released, until_key_on_nodes};
 
@@ -91,4 +92,19 @@ async fn released_key_restored_from_a_log_expires_with_its_ttl() {
     let others = in_the_end(theirs.mutex("job")).await;
     released(others).await.expect("the lock was held");
     cluster.assert_nothing_left().await;
+}
+
+/// Guarantee: Failed nodes
+#[tokio::test(start_paused = true)]
+async fn winner_with_a_bare_majority_survives_a_restart_before_its_first_renewal() {
+    let nodes = MemoryNodes::new(3);
+    // The key of a competitor, which rolls it back.
+    nodes.hold("a", Duration::from_secs(60));
+    (0..2).for_each(|node| nodes.evict(node, "a"));
+    let guard = nodes.redlock().mutex("a").acquire().await.expect("two of three");
+    nodes.evict(2, "a");
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    nodes.restart_empty(0);
+    let lost = tokio::time::timeout(Duration::from_secs(60), guard.lost()).await;
+    assert!(lost.is_err(), "{}", nodes.history());
 }

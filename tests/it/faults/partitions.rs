@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::backend::{Backend, Nodes, on_both};
 use crate::common::{
-    acquired, connected, in_the_end, ms, proxies_before, released, secs, until_key_on_nodes,
+    acquired, connected, in_the_end, ms, proxies_before, released, secs, type_into, until_all_grant,
+    until_key_on_nodes,
 };
 
 on_both!(
@@ -228,4 +229,38 @@ async fn unplugged_hosts_are_missing_votes_and_end_the_lock() {
         released(in_the_end(redlock.mutex("job")).await).await.expect("the lock was held");
     }
     until("no key is left", async || cluster.ours().await.is_empty()).await;
+}
+
+#[tokio::test]
+async fn connection_killed_between_two_calls_is_replaced() {
+    let cluster = Cluster::start(3).await;
+    let redlock = cluster.redlock().await;
+    let guard = promptly(redlock.mutex("job").ttl(SHORT_TTL).acquire()).await.expect("free");
+    for _ in 0..5 {
+        join_all(cluster.servers.iter().map(Server::kill_clients)).await;
+        until_all_grant(&redlock).await;
+        assert!(guard.is_valid());
+    }
+    promptly(guard.release()).await.expect("the lock was held");
+    cluster.assert_nothing_left().await;
+}
+
+#[tokio::test]
+async fn connection_killed_during_a_call_leaves_no_keys() {
+    let cluster = Cluster::start(3).await;
+    let redlock = cluster.redlock().await;
+    for _ in 0..10 {
+        // The servers receive the `SET` commands, but do not answer before the connections are closed.
+        type_into(&cluster.servers, &["CLIENT PAUSE 60000 WRITE"]).await;
+        let mutex = redlock.mutex("job");
+        let attempt = tokio::spawn(async move { mutex.acquire().await.map(drop) });
+        let waiting = async || cluster.servers[0].info("clients", "blocked_clients").await != "0";
+        until("a command that waits", waiting).await;
+        join_all(cluster.servers.iter().map(Server::kill_clients)).await;
+        type_into(&cluster.servers, &["CLIENT UNPAUSE"]).await;
+        let _ = promptly(attempt).await.expect("no panic");
+        cluster.assert_nothing_left().await;
+    }
+    until_all_grant(&redlock).await;
+    assert_eq!(cluster.ours().await, []);
 }

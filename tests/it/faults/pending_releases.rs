@@ -7,9 +7,8 @@ use harness::{Cluster, LONG_TTL, promptly, until, until_all_have_answered};
 use redlock_quorum::{Guard, Redlock, ReleaseError};
 
 use super::error_replies::as_default_user;
-use super::unavailable_nodes::works_again;
 use crate::common::backend::Fault;
-use crate::common::{acquired, connections_to, released, type_into};
+use crate::common::{acquired, connections_to, released, type_into, works_again};
 
 const KEY: &str = "redlock:job";
 

@@ -17,7 +17,7 @@ use redlock_quorum::testing::{FaultKind, FaultPlan, Faults, MemoryNodes};
 use redlock_quorum::{Backoff, LockHandle, Redlock, Renewal, RunError, WaitBy};
 use tokio::time::{sleep, timeout};
 
-use super::restart::protected;
+use super::restart_protection::protected;
 use crate::common::{ONE_SEED, all_vote, connected, in_paused_time, ms, secs, seeds};
 
 /// A counter that loses an increment if two clients increment it at once.

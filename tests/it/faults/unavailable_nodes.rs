@@ -12,32 +12,20 @@ use harness::proxy::Proxy;
 use harness::{
     Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, Server, one_at_a_time, promptly, until, until_all_have_answered,
 };
-use redlock_quorum::{AcquireError, ExtendError, Mutex, Redlock, ReleaseError, Report};
+use redlock_quorum::{AcquireError, ExtendError, Mutex, Redlock, ReleaseError};
 use tokio::time::{Instant, sleep};
 
-use super::restart::protected;
+use super::restart_protection::protected;
 use crate::common::backend::{Backend, Fault, Nodes, on_both};
-use crate::common::{acquired, all_vote, connected, in_the_end, ms, proxies_before, released, secs};
+use crate::common::{
+    acquired, all_vote, connected, in_the_end, ms, proxies_before, released, secs, works_again,
+};
 
 on_both!(
     lock_survives_changing_failures_of_a_minority,
     call_without_a_majority_fails_with_reasons_and_leaves_no_keys,
     lock_lost_during_a_long_stall_stays_lost
 );
-
-/// Returns the report of an acquire call that finds no majority.
-pub(super) async fn without_quorum(mutex: Mutex) -> Report {
-    match promptly(mutex.acquire()).await {
-        Err(AcquireError::NoQuorum(report)) => *report,
-        other => panic!("no majority is reachable, but: {other:?}"),
-    }
-}
-
-/// Waits until the client has reconnected, and can acquire a lock.
-pub(super) async fn works_again(redlock: &Redlock, cluster: &Cluster) {
-    released(in_the_end(redlock.mutex("afterwards")).await).await.expect("the lock was held");
-    cluster.assert_nothing_left().await;
-}
 
 // ── a minority ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -3,19 +3,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use futures::future::join_all;
 use harness::judge::{Hold, assert_no_violation};
 use harness::load::Witness;
 use harness::{Cluster, PROMPT, promptly, soon};
-use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{Guard, Redlock};
+use redlock_quorum::{AcquireError, Guard, Redlock};
 use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::common::ms;
+use crate::common::{ms, slow_nodes};
 
 const ROUNDS: usize = 20;
 
@@ -128,17 +126,16 @@ async fn clones_of_one_client_exclude_each_other() {
     cluster.assert_nothing_left().await;
 }
 
-/// Guarantee: Failed nodes
 #[tokio::test(start_paused = true)]
-async fn winner_with_a_bare_majority_survives_a_restart_before_its_first_renewal() {
-    let nodes = MemoryNodes::new(3);
-    // The key of a competitor, which rolls it back.
-    nodes.hold("a", Duration::from_secs(60));
-    (0..2).for_each(|node| nodes.evict(node, "a"));
-    let guard = nodes.redlock().mutex("a").acquire().await.expect("two of three");
-    nodes.evict(2, "a");
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    nodes.restart_empty(0);
-    let lost = tokio::time::timeout(Duration::from_secs(60), guard.lost()).await;
-    assert!(lost.is_err(), "{}", nodes.history());
+async fn concurrent_tries_share_one_result() {
+    let nodes = slow_nodes();
+    let mutex = nodes.redlock().mutex("a");
+    let tries = || join_all((0..100).map(|_| mutex.try_acquire()));
+    let guards: Vec<_> = tries().await.into_iter().filter_map(|tried| tried.expect("answered")).collect();
+    assert_eq!(guards.len(), 1);
+    drop(guards);
+    (0..3).for_each(|node| nodes.stall(node));
+    let start = Instant::now();
+    assert!(tries().await.iter().all(|tried| matches!(tried, Err(AcquireError::NoQuorum(_)))));
+    assert_eq!(start.elapsed(), ms(2_253), "one wait for a quorum");
 }

@@ -4,10 +4,12 @@
 use std::time::{Duration, Instant};
 
 use harness::{Cluster, LONG_TTL, NODE_TIMEOUT, PROMPT, SILENT, Server, over, promptly, soon, until};
+use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, BootstrapError, FencingAfterDataLoss, NodeConfig, Redlock};
+use tokio::time::sleep;
 
 use super::fenced::{TTL, WAIT, all_count, client, counts, strict, unrenewed};
-use crate::common::connected;
+use crate::common::{connected, ms};
 
 #[tokio::test]
 async fn second_restart_starts_the_wait_again() {
@@ -200,4 +202,27 @@ async fn fenced_lock_without_the_info_right_fails_at_once() {
     let refused = promptly(mutex.acquire()).await.expect_err("the user may not call INFO");
     assert!(matches!(refused, AcquireError::Refused(_)), "{refused:#}");
     assert!(refused.to_string().contains("grant +info"), "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_namespace_has_no_task_but_remembers_its_use() {
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    let nodes = MemoryNodes::like_production(1, 1);
+    let redlock = nodes.redlock();
+    let mutex = |tenant: usize| redlock.namespace(format!("t{tenant}")).fenced_mutex("a");
+    let before = tasks();
+    let token = mutex(0).acquire().await.expect("free").fencing_token();
+    for tenant in 1..30 {
+        drop(mutex(tenant).acquire().await.expect("free"));
+    }
+    sleep(ms(1_000)).await;
+    assert_eq!(tasks(), before);
+
+    // A new namespace would be available after 2 s.
+    nodes.restart_empty(0);
+    let start = tokio::time::Instant::now();
+    assert!(mutex(0).acquire().await.expect("after the wait").fencing_token() > token);
+    assert!(start.elapsed() >= ms(10_000), "{:?}", start.elapsed());
+    sleep(ms(1_000)).await;
+    assert_eq!(tasks(), before);
 }

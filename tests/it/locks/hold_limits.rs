@@ -1,12 +1,13 @@
 //! `hold_at_least` and `hold_at_most`: the shortest and the longest time for which a lock is held.
 
+use futures::future::join;
 use harness::{SHORT_TTL, promptly, until};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{ExtendError, Renewal};
 use tokio::time::{Instant, sleep};
 
 use crate::common::backend::{Backend, on_both};
-use crate::common::{acquired, ms, released, secs};
+use crate::common::{acquired, ms, released, secs, slow_nodes};
 
 on_both!(lock_with_hold_at_most_ends_while_the_guard_exists);
 
@@ -103,4 +104,19 @@ async fn hold_at_most_limits_every_extension() {
         assert_eq!(guard.extend(secs(10)).await.is_ok(), extended, "at {at:?}");
         assert_eq!(guard.remaining(), remaining, "at {at:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_gets_the_lock_when_hold_at_least_ends() {
+    let nodes = slow_nodes();
+    let (one, other) = (nodes.redlock().mutex("a").hold_at_least(ms(100)), nodes.redlock().mutex("a"));
+    let guard = one.acquire().await.expect("free");
+    let start = Instant::now();
+    let (waited, ()) = join(other.acquire(), async {
+        sleep(ms(20)).await;
+        drop(guard);
+    })
+    .await;
+    let _guard = waited.expect("free again");
+    assert!((ms(100)..ms(120)).contains(&start.elapsed()), "{:?}", start.elapsed());
 }

@@ -386,30 +386,3 @@ async fn blocking_run_after_a_loss_keeps_its_keys() {
         assert!(cluster.servers[0].expiry(&format!("redlock:{name}")).await.is_some(), "{name}");
     }
 }
-
-/// Guarantee: Time to stop
-#[cfg(all(feature = "cli", target_os = "linux"))]
-#[tokio::test]
-async fn command_that_cannot_renew_keeps_its_key() {
-    use tokio::io::AsyncReadExt;
-
-    let server = harness::Server::start().await;
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
-    command.env("REDLOCK_NODES", server.address()).args([
-        "run",
-        "a",
-        "--",
-        "sh",
-        "-c",
-        "echo; exec sleep 60",
-    ]);
-    let mut command =
-        command.stdout(std::process::Stdio::piped()).kill_on_drop(true).spawn().expect("started");
-    promptly(command.stdout.as_mut().expect("piped").read_u8()).await.expect("the program starts");
-    // Renewals fail, but a release would work.
-    server.type_in::<()>("ACL SETUSER default -pexpire").await;
-    assert_eq!(promptly(command.wait()).await.expect("ended").code(), Some(124));
-    // On a busy machine, the key may have expired by now.
-    let is_kept = server.value("redlock:a").await.is_some();
-    assert!(is_kept || server.info("stats", "expired_keys").await == "1", "the key was deleted");
-}

@@ -1,17 +1,18 @@
 //! Locks on a real Redis Cluster, as one node and as three. Its masters are replaced while locks are held. A cluster needs seconds to start, so
 //! each test uses its cluster for several questions.
 
+mod number_of_votes;
 mod slots;
-mod votes;
 
 use std::time::{Duration, Instant};
 
-use crate::servers::busy_locks::Busy;
-use crate::servers::sentinel::thawed_client_needs_one_call;
 use futures::future::{join, join_all};
 use harness::cluster::RedisCluster;
 use harness::{LONG_TTL, PROMPT, SHORT_WAIT, Server, over, promptly, renewed, soon, until, until_within};
 use redlock_quorum::{ConnectError, NodeConfig, Once, Redlock, RedlockBuilder, RestartProtection, Skipped};
+
+use crate::common::busy_locks::Busy;
+use crate::servers::sentinel::thawed_client_needs_one_call;
 
 /// The ttl of all locks, and the `max_ttl`.
 ///

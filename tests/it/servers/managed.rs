@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use harness::process::free_port;
 use harness::rewriter::{CLOSE, GARNET, Rewriter};
-use harness::{FOREIGN, LONG_TTL, Server, over, owned, promptly, until};
+use harness::{Cluster, FOREIGN, LONG_TTL, Server, over, owned, promptly, until};
 use redlock_quorum::{
     AcquireError, ConnectError, Diagnosis, NodeConfig, Redlock, RestartProtection, Severity,
 };
@@ -354,4 +354,16 @@ async fn message_as_array_after_the_handshake_grants_no_held_lock() {
     };
     let (_free, held) = promptly(async { tokio::join!(redlock.mutex("free").try_acquire(), second) }).await;
     assert!(!matches!(held, Ok(Some(_))), "{held:?}");
+}
+
+#[tokio::test]
+async fn server_with_only_resp2_can_be_a_node() {
+    let cluster = Cluster::start_with(3, &["--rename-command", "HELLO", ""]).await;
+    let redlock = promptly(cluster.builder().connect()).await.expect("RESP2 is enough");
+    let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
+    promptly(guard.extend(LONG_TTL)).await.expect("held");
+    let seen = promptly(redlock.mutex("job").inspect()).await.expect("answered");
+    assert!(seen.by_majority());
+    promptly(guard.release()).await.expect("the lock was held");
+    cluster.assert_nothing_left().await;
 }

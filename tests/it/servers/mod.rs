@@ -1,16 +1,16 @@
 //! Each kind of deployment: how clients connect to it, and how operators check and change it.
 
 mod acl;
-mod busy_locks;
+mod change_of_master;
 mod cluster;
 mod connecting;
-mod health;
-mod launcher;
+mod diagnose;
+mod launcher_and_containers;
 mod login;
 mod managed;
-mod migration;
 mod promotion;
 mod reconfigure;
 mod sentinel;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
+mod wrong_addresses;

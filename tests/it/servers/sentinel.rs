@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use crate::servers::busy_locks::{Busy, PLAIN};
 use futures::future::join;
 use harness::pausable::PausableClient;
 use harness::proxy::Proxy;
 use harness::sentinels::{DividedNetwork, MASTER, Watched, address};
 use harness::{Cluster, NODE_TIMEOUT, PROMPT, over, promptly, soon, until, until_within};
 use redlock_quorum::{AcquireError, ConnectError, FencingToken, Redlock, RedlockBuilder, RestartProtection};
+
+use crate::common::busy_locks::{Busy, PLAIN};
 
 /// The ttl of all locks, and the `max_ttl`.
 const TTL: Duration = Duration::from_secs(1);

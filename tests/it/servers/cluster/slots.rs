@@ -6,7 +6,7 @@ use harness::cluster::RedisCluster;
 use harness::{SHORT_WAIT, Server, promptly, renewed, soon, until, until_within};
 use redlock_quorum::{AcquireError, ConnectError, Redlock, Severity};
 
-use super::votes::COPIES;
+use super::number_of_votes::COPIES;
 use super::{FAILOVER, NEVER_DOWN, TTL, builder, busy, connect};
 
 /// Begins to move the slot of a tag, moves the keys that `is_moved` accepts, and leaves the slot open. Returns the slot.

@@ -79,7 +79,7 @@ async fn take_turns(address: &str, moves: usize, mut move_lock: impl AsyncFnMut(
     let start = |number: usize| {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command
-            .args(["--ignored", "--exact", "servers::migration::helper_worker", "--nocapture"])
+            .args(["--ignored", "--exact", "servers::change_of_master::helper_worker", "--nocapture"])
             .stdout(Stdio::null());
         command.env("WORKER_ADDRESS", address).env("WORKER_DIRECTORY", directory.path());
         Process::run(command.env("WORKER_NUMBER", number.to_string()))

@@ -1,6 +1,6 @@
 //! Names that an operator copies from `redlock list`.
 
-use harness::{Cluster, FOREIGN, until};
+use harness::{Cluster, FOREIGN, promptly, until};
 
 use super::{bash, run};
 
@@ -68,4 +68,53 @@ async fn lock_that_only_resembles_a_job_keeps_its_record() {
     assert_eq!(run(&cluster, &job).await.1, "ran\n");
     assert_eq!(run(&cluster, &["release", "once:50%:1", "--yes"]).await.0, 0);
     assert_eq!(run(&cluster, &job).await.1, "");
+}
+
+#[tokio::test]
+async fn command_shows_names_that_a_shell_can_pass_to_release() {
+    let mut cluster = Cluster::start(3).await;
+    // The command waits only until a majority can vote. A third new server would be in some lists, and not in others.
+    cluster.servers[0].kill();
+    let shell = async |line: &str| {
+        let mut command = tokio::process::Command::new("bash");
+        command.arg("-c").arg(format!("\"$0\" {line}")).arg(env!("CARGO_BIN_EXE_redlock"));
+        command.env("REDLOCK_NODES", cluster.addresses().join(",")).env("REDLOCK_NODE_TIMEOUT", "2s");
+        let output = promptly(command.output()).await.expect("started");
+        let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("UTF-8"));
+        (output.status.code(), out, error)
+    };
+    let value = format!("{:032}:web\u{1b}[2J", 1);
+    for server in cluster.running() {
+        for name in [&b"a/1"[..], b"b 'c'", b"d\x1b\n\xff'\\"] {
+            server.ask::<()>(redis::cmd("SET").arg([b"redlock:", name].concat()).arg(&value)).await;
+        }
+    }
+    cluster.take([2], "redlock:e").await;
+    until("new servers can vote", async || shell("list").await.0 == Some(0)).await;
+    let table = r"NAME                  HOLDER             NODES   EXPIRES IN
+a/1                   web\u{1b}[2J       2 of 3  never
+'b '\''c'\'''         web\u{1b}[2J       2 of 3  never
+$'d\x1b\x0a\xff\'\\'  web\u{1b}[2J       2 of 3  never
+e                     (another library)  1 of 3  never  (no majority seen)
+";
+    assert_eq!(shell("list").await.1, table);
+
+    let (code, out, error) = shell("list --limit 1 --json").await;
+    let json: serde_json::Value = serde_json::from_str(&out).expect("JSON");
+    assert!(code == Some(0) && json["is_complete"] == false && error.contains("--limit"), "{out} {error}");
+    let json: serde_json::Value = serde_json::from_str(&shell("list d --json").await.1).expect("JSON");
+    let expected = serde_json::json!({
+        "name": "d\u{1b}\n\u{fffd}'\\", "name_hex": "641b0aff275c", "is_locked": true, "holder": "web\u{1b}[2J",
+        "metadata": null, "nodes": 2, "expires_in_ms": null,
+    });
+    assert_eq!(json, serde_json::json!({ "is_complete": true, "locks": [expected] }));
+
+    for name in table.lines().skip(1).filter_map(|line| line.split("  ").next()) {
+        assert!(!shell(&format!("status {name}")).await.1.starts_with("free"), "{name}");
+        assert_eq!(shell(&format!("release --yes {name}")).await.0, Some(0), "{name}");
+    }
+    assert_eq!(cluster.keys().await, []);
+    cluster.servers[1].type_in::<()>("ACL SETUSER default -scan").await;
+    let (code, out, error) = shell("list").await;
+    assert!(code == Some(125) && out.is_empty() && error.contains("+scan"), "{out} {error}");
 }

@@ -3,8 +3,7 @@
 use harness::{Cluster, LONG_TTL, PROMPT, SHORT_WAIT, promptly, until_all_have_answered};
 use redlock_quorum::{AcquireError, ConnectError, Redlock, RestartProtection};
 
-use super::unavailable_nodes::without_quorum;
-use crate::common::{acquired, released};
+use crate::common::{acquired, released, without_quorum};
 
 /// The nodes that can never vote, and the reasons.
 async fn unfit(connecting: impl Future<Output = Result<Redlock, ConnectError>>) -> Vec<(String, String)> {

@@ -1,11 +1,9 @@
-//! Health checks and error messages: `diagnose` and `redlock status` notice servers that refuse locks. Each error names the lock, the
-//! servers, the cause and the remedy in one line.
+//! Health checks: `diagnose` and `redlock status` notice servers that refuse locks.
 
-use std::error::Error;
 use std::time::Duration;
 
-use harness::{Cluster, LONG_TTL, SHORT_WAIT, Server, over, promptly, until};
-use redlock_quorum::{AcquireError, Redlock, Severity};
+use harness::{Cluster, LONG_TTL, Server, over, promptly, until};
+use redlock_quorum::{Redlock, Severity};
 
 /// A reason for which a server refuses locks, although it answers.
 struct Refusal {
@@ -127,95 +125,6 @@ async fn diagnose_warns_of_the_settings_of_other_clients() {
     cluster.servers[0].restart_with_its_data(&[]).await;
     let new = over([first.as_str()]).max_ttl(3 * LONG_TTL).connect().await.expect("the server runs");
     assert_eq!(warning(&new).await, None, "the marker of a former process refuses no client");
-}
-
-/// Returns the text of an error, which must be the same in each form that programs print.
-fn line(error: impl Error + Send + Sync + 'static) -> String {
-    let (line, debug) = (error.to_string(), format!("{error:?}"));
-    assert_eq!(line, debug);
-    assert_eq!(Box::<dyn Error + Send + Sync>::from(error).to_string(), line);
-    assert_eq!(line.lines().count(), 1, "{line}");
-    line
-}
-
-#[tokio::test]
-async fn error_names_lock_servers_cause_and_remedy_in_one_line() {
-    let mut cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
-    let mutex = redlock.mutex("Büro 7\n").acquire_timeout(SHORT_WAIT);
-    let guard = promptly(mutex.acquire()).await.expect("free");
-    let other = redlock.mutex("other").acquire_timeout(SHORT_WAIT);
-    type_into(&cluster.servers[0], OUT_OF_MEMORY.begin).await;
-    cluster.servers[1].kill();
-    cluster.servers[2].kill();
-    let addresses = cluster.addresses();
-    let down =
-        format!("{}, {}: Connection refused (os error 111): check the server", addresses[1], addresses[2]);
-    let full = format!("{}: OOM: out of memory: raise maxmemory", addresses[0]);
-    let mut waited = String::new();
-    until("the cause at each server", async || {
-        waited = line(promptly(other.acquire()).await.expect_err("no majority"));
-        waited.contains(&down) && waited.contains(&full)
-    })
-    .await;
-    assert!(waited.contains("on 3 nodes: 1 refused, 2 not connected (majority 2); "), "{waited}");
-
-    let tried = line(promptly(other.try_acquire()).await.expect_err("no majority"));
-    let inspected = line(promptly(mutex.inspect()).await.expect_err("no majority"));
-    let extended = line(promptly(guard.extend(LONG_TTL)).await.expect_err("no majority"));
-    let released = line(promptly(guard.release()).await.expect_err("no majority"));
-    for (error, key) in [
-        (waited, r#""redlock:other""#),
-        (tried, r#""redlock:other""#),
-        (inspected, r#""redlock:Büro 7\n""#),
-        (extended, r#""redlock:Büro 7\n""#),
-        (released, r#""redlock:Büro 7\n""#),
-    ] {
-        assert!(error.contains(key) && error.contains(&down), "{error}");
-    }
-}
-
-/// An error of the server that has no category of its own.
-#[tokio::test]
-async fn unknown_server_error_is_shown_in_its_own_words() {
-    let cluster = Cluster::start_with(1, &["--rename-command", "SET", ""]).await;
-    let redlock = cluster.redlock().await;
-    let error = line(promptly(redlock.mutex("job").try_acquire()).await.expect_err("no SET"));
-    assert!(error.contains("ERR unknown command 'SET'"), "{error}");
-    assert_eq!(promptly(redlock.diagnose()).await.voting(), 0);
-}
-
-/// For example, two tests with `#[tokio::test]` use the same static client.
-#[tokio::test]
-async fn client_of_an_ended_runtime_fails_at_once_and_says_why() {
-    const REMEDY: &str = "the runtime of this client has ended: create a client in each runtime";
-    let cluster = Cluster::start(3).await;
-    let builder = cluster.builder();
-    let in_another_runtime = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(async {
-            let redlock = builder.connect().await.expect("all nodes are reachable");
-            drop(redlock.mutex("job").acquire().await.expect("free"));
-            drop(redlock.fenced_mutex("job").acquire().await.expect("free"));
-            redlock
-        })
-    };
-    let redlock: Redlock = std::thread::spawn(in_another_runtime).join().expect("no panic");
-    let mutex = redlock.mutex("job").wait_forever();
-    let fenced = redlock.fenced_mutex("job").wait_forever();
-    for error in [
-        promptly(mutex.acquire()).await.expect_err("no connection"),
-        promptly(mutex.try_acquire()).await.expect_err("no connection"),
-        promptly(fenced.acquire()).await.expect_err("no connection"),
-        promptly(redlock.election("job").campaign()).await.expect_err("no connection"),
-    ] {
-        assert!(matches!(error, AcquireError::Refused(_)), "{error}");
-        assert!(line(error).contains(REMEDY));
-    }
-    let inspected = line(promptly(mutex.inspect()).await.expect_err("no connection"));
-    assert!(inspected.contains(REMEDY), "{inspected}");
-    let diagnosis = promptly(redlock.diagnose()).await;
-    assert!(format!("{diagnosis:#}").contains("runtime of this client has ended"), "{diagnosis:#}");
 }
 
 #[cfg(feature = "cli")]

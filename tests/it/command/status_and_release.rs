@@ -1,8 +1,8 @@
-//! `redlock status`, `release`, `bootstrap` and `reconfigure`.
+//! `redlock status` and `release`.
 
 use harness::{Cluster, promptly};
 
-use super::{TTL, run};
+use super::run;
 
 #[tokio::test]
 async fn finished_job_is_shown_and_runs_again_after_its_release() {
@@ -51,30 +51,6 @@ async fn status_shows_the_holder_of_each_permit() {
     let lock = held["lock"].as_str().expect("the name of the lock");
     assert_eq!(run(&cluster, &["release", lock, "--yes"]).await.0, 0);
     promptly(guard.lost()).await;
-}
-
-#[tokio::test]
-async fn operator_changes_how_fenced_locks_work_without_writing_a_program() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.servers[2].kill();
-    let fenced = ["run", "job", "--fenced", "--nonblock", "--", "true"];
-    let (code, _, error) = run(&cluster, &fenced).await;
-    assert_eq!(code, 125, "a new namespace needs all servers: {error}");
-    for change in ["bootstrap", "reconfigure"] {
-        let (code, _, error) = run(&cluster, &[change]).await;
-        assert!(code == 125 && error.contains("--yes"), "{error}");
-    }
-    let (code, output, error) = run(&cluster, &["bootstrap", "--yes"]).await;
-    assert!(code == 0 && output.contains(&cluster.addresses()[0]), "{output}{error}");
-    assert_eq!(run(&cluster, &fenced).await.0, 0);
-
-    let file = cluster.servers[0].directory().join("redlock.toml");
-    let settings = std::fs::read_to_string(&file).expect("written by the first command");
-    std::fs::write(&file, settings.replace(TTL, "10s")).expect("a file");
-    let (code, _, error) = run(&cluster, &["bootstrap", "--yes"]).await;
-    assert!(code == 125 && error.contains("reconfigure"), "the servers know another max_ttl: {code} {error}");
-    assert_eq!(run(&cluster, &["reconfigure", "--yes"]).await.0, 0);
-    assert_eq!(run(&cluster, &["bootstrap", "--yes"]).await.0, 0);
 }
 
 #[tokio::test]

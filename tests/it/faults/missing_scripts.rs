@@ -2,13 +2,20 @@
 //! have the same result as without the loss. The missing scripts are sent again, and no key is left. If the user may not send them,
 //! jobs do not start.
 
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
 use std::pin::pin;
-use std::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use harness::{Cluster, LONG_TTL, SHORT_TTL, SILENT, Server, promptly, renewed, until};
+use harness::proxy::{Direction, Proxy};
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, Server, promptly, renewed, until};
+use redlock_quorum::RestartProtection::Off;
 use redlock_quorum::{
-    AcquireError, Guard, Inspection, Mutex, Once, OnceJob, Redlock, ReleaseError, Renewal, RunError, Skipped,
+    AcquireError, Guard, Inspection, Mutex, Once, OnceJob, Redlock, Renewal, RunError, Skipped,
 };
 use tokio::time::sleep;
 
@@ -66,60 +73,6 @@ async fn server_can_lose_its_scripts_at_any_point() {
             let outcome = outcome_of(&cluster, point, forgetful).await;
             assert_eq!(outcome, expected, "scripts forgotten by {forgetful} right before {point:?}");
         }
-    }
-}
-
-/// A hundred releases at once are two calls to each server. If the server has lost the scripts, both calls are repeated with the
-/// full text, and the next releases use the hashes again. Servers do not report changed keys here:
-/// the client would call more scripts for this, and the test would count them.
-#[tokio::test]
-async fn simultaneous_releases_are_sent_as_one_batch() {
-    let cluster = Cluster::start_with(NODES, &SILENT).await;
-    let redlock = cluster.redlock().await;
-    for (forgotten, in_full, by_hash) in [(false, 0, 2), (true, 2, 2), (false, 0, 2)] {
-        let guards = join_all((0..100).map(|job| acquired(redlock.mutex(format!("job-{job}"))))).await;
-        until("all keys", async || cluster.ours().await.len() == 100 * NODES).await;
-        for server in &cluster.servers {
-            if forgotten {
-                server.type_in::<()>("SCRIPT FLUSH").await;
-            }
-            server.type_in::<()>("CONFIG RESETSTAT").await;
-        }
-        let outcomes = join_all(guards.into_iter().map(|guard| promptly(guard.release()))).await;
-        assert!(outcomes.iter().all(|release| release.is_ok()));
-        cluster.assert_nothing_left().await;
-        for server in &cluster.servers {
-            let calls = (server.calls("eval").await, server.calls("evalsha").await);
-            assert_eq!(calls, (in_full, by_hash), "forgotten: {forgotten}");
-        }
-    }
-}
-
-/// One key has another type, and one belongs to another client. Each release has its own result.
-#[tokio::test]
-async fn batched_releases_have_separate_results() {
-    let cluster = Cluster::start_with(1, &SILENT).await;
-    let redlock = cluster.redlock().await;
-    let jobs = ["mine", "list", "taken", "gone", "also-mine"];
-    let guards = join_all(jobs.map(|job| acquired(redlock.mutex(job).renewal(Renewal::Never)))).await;
-    let server = &cluster.servers[0];
-    for key in ["redlock:list", "redlock:taken", "redlock:gone"] {
-        server.delete(key).await;
-    }
-    server.type_in::<()>("LPUSH redlock:list x").await;
-    server.set("redlock:taken", "another").await;
-    server.type_in::<()>("CONFIG RESETSTAT").await;
-    let releases = join_all(guards.into_iter().map(|guard| promptly(guard.release()))).await;
-    assert_eq!(server.calls("evalsha").await, 1);
-    let in_words = |release: &Result<(), ReleaseError>| match release {
-        Ok(()) => "released".to_owned(),
-        Err(error) => error.report().nodes()[0].in_words(),
-    };
-    let words: Vec<_> = releases.iter().map(in_words).collect();
-    for (words, expected) in
-        words.iter().zip(["released", "WRONGTYPE", "taken by another", "without the key", "released"])
-    {
-        assert!(words.contains(expected), "{words} instead of {expected}");
     }
 }
 
@@ -434,4 +387,93 @@ async fn server_without_scripts_receives_them_again() {
     type_into(&cluster.servers, &["SCRIPT FLUSH"]).await;
     promptly(guard.release()).await.expect("the lock was held");
     cluster.assert_nothing_left().await;
+}
+
+#[tokio::test]
+async fn extension_with_a_missing_script_is_not_resent_after_release() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let proxy = Proxy::before(server.port()).await;
+    let hour = Duration::from_secs(3_600);
+    let builder = harness::over([proxy.address()]).ttl(hour).max_ttl(hour).node_timeout(PROMPT);
+    let redlock = promptly(builder.connect()).await.expect("all nodes are reachable");
+    let mutex = redlock.mutex("job").hold_at_least(LONG_TTL);
+    let guard = promptly(mutex.acquire()).await.expect("free");
+    server.type_in::<()>("SCRIPT FLUSH").await;
+    proxy.hold([Direction::ToClient]);
+    assert!(futures::poll!(std::pin::pin!(guard.extend(hour))).is_pending());
+    let refused = async || {
+        server.calls("evalsha").await > 0
+            && !server.info("commandstats", "cmdstat_evalsha").await.contains("failed_calls=0")
+    };
+    until("the extension that finds no script", refused).await;
+    // Another client loads the scripts, so that the release is executed at once.
+    let _other = cluster.redlock().await;
+    let release = tokio::spawn(guard.release());
+    let lingers = async || server.expiry("redlock:job").await.is_some_and(|left| left <= LONG_TTL);
+    until("a key with a short ttl", lingers).await;
+    proxy.release([Direction::ToClient]);
+    promptly(release).await.expect("no panic").expect("the lock was held");
+    until("the answers to all commands", async || redlock.mutex("job").inspect().await.is_ok()).await;
+    assert!(
+        server.expiry("redlock:job").await.is_none_or(|left| left <= LONG_TTL),
+        "the late extension restored the ttl of an hour"
+    );
+}
+
+/// A proxy may always answer that a script is missing, even right after the client has sent it. The client must not send the
+/// script forever. It sends a single release twice. It sends a batch twice, and then each release by itself.
+#[tokio::test]
+async fn script_reported_missing_each_time_is_not_sent_forever() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("bound").to_string();
+    let scripts = Arc::new(AtomicUsize::new(0));
+    let counted = scripts.clone();
+    thread::spawn(move || lack_every_script(&listener, &counted));
+    // Pending releases are repeated after a node timeout, which is longer than this test.
+    let builder = Redlock::builder()
+        .nodes([address])
+        .restart_protection(Off)
+        .ttl(PROMPT * 4)
+        .max_ttl(PROMPT * 4)
+        .node_timeout(PROMPT);
+    let redlock = promptly(builder.connect()).await.expect("the server answers");
+    for (locks, most) in [(1, 2), (8, 2 + 8)] {
+        let guards = join_all((0..locks).map(|job| acquired(redlock.mutex(format!("job-{job}"))))).await;
+        let before = scripts.load(Ordering::Relaxed);
+        for release in join_all(guards.into_iter().map(|guard| promptly(guard.release()))).await {
+            let error = release.expect_err("refused");
+            assert!(error.report().nodes()[0].in_words().contains("NOSCRIPT"), "{error:#}");
+        }
+        assert_eq!(scripts.load(Ordering::Relaxed) - before, most, "for {locks} locks");
+    }
+}
+
+/// Answers `OK` to every command except scripts. Runs until the process ends.
+fn lack_every_script(listener: &TcpListener, scripts: &AtomicUsize) {
+    thread::scope(|connections| {
+        for stream in listener.incoming() {
+            connections.spawn(|| answer(&stream.expect("a connection"), scripts));
+        }
+    });
+}
+
+fn answer(mut stream: &TcpStream, scripts: &AtomicUsize) {
+    stream.set_nodelay(true).expect("a connection");
+    let mut parser = redis::Parser::new();
+    while let Ok(redis::Value::Array(command)) = parser.parse_value(stream) {
+        let redis::Value::BulkString(name) = &command[0] else { panic!("no command: {command:?}") };
+        let reply: &[u8] = match &name[..] {
+            b"EVAL" | b"EVALSHA" => {
+                // Scripts that only read a key have fewer arguments.
+                let is_release = command.len() > 4;
+                scripts.fetch_add(usize::from(is_release), Ordering::Relaxed);
+                b"-NOSCRIPT No matching script\r\n"
+            }
+            _ => b"+OK\r\n",
+        };
+        if stream.write_all(reply).is_err() {
+            return;
+        }
+    }
 }
