@@ -89,7 +89,7 @@ fn renewing() -> Small {
 fn renewals() -> Vec<Case> {
     let at_once = || Small { answers_at_once: true, ..renewing() };
     vec![
-        case("1 client, 1 node: renewals, a broken connection", 317_729,
+        case("1 client, 1 node: renewals, a broken connection", 221_412,
             Small { clients: 1, breaks: 1, ..renewing() }),
         case("2 clients, 1 node: renewals", 1_479_673,
             renewing()),
