@@ -170,3 +170,21 @@ async fn shutdown_during_renewals_finds_every_guard() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_waiting_callers_and_held_permits() {
+    let nodes = MemoryNodes::new(3);
+    let (redlock, other) = (nodes.redlock(), nodes.redlock());
+    let _guards =
+        [other.semaphore("a", 2).await.expect("free"), other.semaphore("a", 2).await.expect("free")];
+    let calls: Vec<_> = (0..3).map(|_| tokio::spawn(redlock.semaphore("a", 2).into_future())).collect();
+    let own = redlock.semaphore("b", 2).await.expect("free");
+    sleep(ms(100)).await;
+    assert_eq!(redlock.shutdown(ms(10)).await.len(), 1);
+    assert!(!own.is_valid());
+    drop(own);
+    for call in calls {
+        assert!(matches!(call.await.expect("no panic"), Err(AcquireError::Closed)));
+    }
+    assert!(nodes.keys(0).iter().all(|key| key.starts_with("redlock:semaphore:a:")), "{:?}", nodes.keys(0));
+}

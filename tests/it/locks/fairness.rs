@@ -1,17 +1,22 @@
-//! Waiters get their turn at a bounded cost, although a node is down or another waiter is paused.
+//! Waiters for locks and permits get their turn at a bounded cost, although other clients are busy or paused, or a node is down.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use harness::pausable::PausableClient;
 use harness::proxy::{Direction, Proxy};
+use harness::size::sized;
 use harness::{Cluster, LONG_TTL, over, promptly, until};
-use redlock_quorum::Redlock;
 use redlock_quorum::testing::MemoryNodes;
+use redlock_quorum::{Redlock, Semaphore};
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep};
+
+use crate::common::{in_paused_time, ms, seeds};
 
 async fn until_listed(cluster: &Cluster, resource: &str, waiters: u64) {
     let count = format!("ZCARD redlock#wait:{resource}");
@@ -177,4 +182,170 @@ async fn yield_in_vain_leaves_time_for_an_attempt() {
     guard.release().await.expect("held until now");
     waiter.await.expect("no panic").expect("its turn");
     let _guard = busy.acquire_timeout(Duration::from_millis(50)).acquire().await.expect("free");
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Release {
+    /// The client asks for the lock again when the other client has already been notified.
+    Awaited,
+    /// The client asks again at once, so that it reaches the nodes before any other client.
+    Dropped,
+}
+
+/// Lets clients compete for a lock until one of them has had it `most` times. Returns how often each client had it. `tasks`
+/// contains the number of tasks of each client. Uses in-memory nodes and paused time, because the shares depend on the speed of
+/// the nodes.
+async fn shares(tasks: &[usize], most: u64, release: Release) -> Vec<u64> {
+    let nodes = MemoryNodes::new(3);
+    (0..3).for_each(|node| nodes.delay(node, Duration::from_micros(200)));
+    let shares = Rc::new(RefCell::new(vec![0; tasks.len()]));
+    let local = LocalSet::new();
+    for (client, tasks) in tasks.iter().enumerate() {
+        let redlock = nodes.redlock();
+        for _ in 0..*tasks {
+            let (mutex, shares) = (redlock.mutex("job"), shares.clone());
+            local.spawn_local(async move {
+                while shares.borrow().iter().all(|share| *share < most) {
+                    let guard = mutex.acquire().await.expect("the lock becomes free");
+                    shares.borrow_mut()[client] += 1;
+                    match release {
+                        Release::Awaited => guard.release().await.expect("the lock was held"),
+                        Release::Dropped => drop(guard),
+                    }
+                    tokio::task::yield_now().await;
+                }
+            });
+        }
+    }
+    local.await;
+    shares.take()
+}
+
+/// Guarantee: Order of waiters
+#[tokio::test(start_paused = true)]
+async fn client_that_reacquires_lets_others_go_first() {
+    for release in [Release::Awaited, Release::Dropped] {
+        let shares = shares(&[1, 1], 300, release).await;
+        assert!(shares.iter().all(|share| *share >= 240), "{release:?}: {shares:?}");
+    }
+}
+
+/// Guarantee: Order of waiters
+#[tokio::test(start_paused = true)]
+async fn client_with_many_tasks_lets_others_acquire() {
+    for release in [Release::Awaited, Release::Dropped] {
+        let shares = shares(&[8, 1], 800, release).await;
+        assert!(shares[0] >= 400 && shares[1] >= 20, "{release:?}: {shares:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_of_one_client_acquire_in_order() {
+    let nodes = MemoryNodes::new(3);
+    let redlock = nodes.redlock();
+    let guard = redlock.mutex("a").acquire().await.expect("free");
+    let (order, mut taken) = tokio::sync::mpsc::unbounded_channel();
+    for number in 0..5 {
+        let (redlock, order) = (redlock.clone(), order.clone());
+        tokio::spawn(async move {
+            let guard = redlock.mutex("a").acquire().await.expect("the waiter gets the lock");
+            order.send(number).expect("the receiver exists");
+            drop(guard);
+        });
+        tokio::task::yield_now().await;
+    }
+    drop((guard, order));
+    let mut seen = Vec::new();
+    while let Some(number) = taken.recv().await {
+        seen.push(number);
+    }
+    assert_eq!(seen, [0, 1, 2, 3, 4]);
+    nodes.assert_nothing_left();
+}
+
+/// 50 callers in five clients share three permits. The waits are similar, and the permits are rarely unused.
+/// Guarantee: Limited number
+#[test]
+fn callers_of_several_clients_wait_for_similar_times() {
+    const PERMITS: u32 = 3;
+    const JOB: Duration = ms(100);
+    const LENGTH: Duration = Duration::from_secs(10);
+    for seed in seeds(sized(1, 20)) {
+        in_paused_time(async {
+            let nodes = MemoryNodes::seeded(3, seed);
+            (0..3).for_each(|node| nodes.delay(node, ms(1)));
+            let start = Instant::now();
+            let work = async |semaphore: Semaphore| {
+                let mut waits = Vec::new();
+                while start.elapsed() < LENGTH {
+                    let asked = Instant::now();
+                    let guard = semaphore.acquire().await.expect("the permits become free");
+                    waits.push(asked.elapsed());
+                    sleep(JOB).await;
+                    drop(guard);
+                }
+                waits
+            };
+            let semaphores = (0..5).map(|_| nodes.redlock().semaphore("a", PERMITS as usize));
+            let callers = semaphores.flat_map(|semaphore| std::iter::repeat_n(semaphore, 10));
+            let mut waits = join_all(callers.map(work)).await.concat();
+            waits.sort_unstable();
+            let (median, p99) = (waits[waits.len() / 2], waits[waits.len() * 99 / 100]);
+            let longest = waits.last().expect("a wait");
+            let share = JOB * u32::try_from(waits.len()).expect("a small number") * 100 / PERMITS;
+            let used = share.as_millis() / start.elapsed().as_millis();
+            println!(
+                "seed {seed}: {} jobs, {used} % of the time used, {median:.1?}, {p99:.1?}, {longest:.1?}",
+                waits.len()
+            );
+            assert!(used > 90, "the permits were used for {used} % of the time");
+            assert!(p99 < median * 3, "one call in 100 waits for {p99:?}, and half of them for {median:?}");
+        });
+    }
+}
+
+/// Guarantee: Order of waiters
+#[tokio::test(start_paused = true)]
+async fn later_callers_of_a_served_client_do_not_overtake() {
+    let nodes = MemoryNodes::seeded(3, 1);
+    (0..3).for_each(|node| nodes.delay(node, ms(1)));
+    let [holder, busy, lone] = [(); 3].map(|()| nodes.redlock().semaphore("a", 4));
+    let mut guards = join_all((0..4).map(|_| holder.acquire())).await;
+    let mut calls = Vec::new();
+    for semaphore in [&busy, &lone, &busy, &busy] {
+        calls.push(tokio::spawn(semaphore.acquire()));
+        sleep(ms(100)).await;
+    }
+    for served in 1..=4 {
+        guards.pop();
+        // Each waiter polls once in this time.
+        sleep(ms(1_100)).await;
+        let finished: Vec<_> = calls.iter().map(|call| call.is_finished()).collect();
+        assert_eq!(finished, [0, 1, 2, 3].map(|call| call < served));
+    }
+}
+
+/// A client that takes permits again and again does not keep others away.
+#[tokio::test(start_paused = true)]
+async fn busy_client_lets_others_acquire() {
+    let nodes = MemoryNodes::seeded(3, 1);
+    (0..3).for_each(|node| nodes.delay(node, ms(1)));
+    let (busy, lone) = (nodes.redlock().semaphore("a", 2), nodes.redlock().semaphore("a", 2));
+    let busy = join_all((0..20).map(|_| async {
+        loop {
+            busy.run(async |_| sleep(ms(10)).await).await.expect("a permit");
+        }
+    }));
+    let waits = async {
+        for _ in 0..20 {
+            sleep(ms(50)).await;
+            let start = Instant::now();
+            drop(lone.acquire().await.expect("a permit"));
+            assert!(start.elapsed() < ms(1_000), "waited for {:?}", start.elapsed());
+        }
+    };
+    tokio::select! {
+        _ = busy => unreachable!("an endless loop"),
+        () = waits => {}
+    }
 }

@@ -155,24 +155,6 @@ async fn semaphore_without_waiters_says_why_it_fails() {
     assert!(error.to_string().contains("max_waiters is 0, so the call does not wait"), "{error}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn shutdown_ends_waiting_callers_and_held_permits() {
-    let nodes = MemoryNodes::new(3);
-    let (redlock, other) = (nodes.redlock(), nodes.redlock());
-    let _guards =
-        [other.semaphore("a", 2).await.expect("free"), other.semaphore("a", 2).await.expect("free")];
-    let calls: Vec<_> = (0..3).map(|_| tokio::spawn(redlock.semaphore("a", 2).into_future())).collect();
-    let own = redlock.semaphore("b", 2).await.expect("free");
-    sleep(ms(100)).await;
-    assert_eq!(redlock.shutdown(ms(10)).await.len(), 1);
-    assert!(!own.is_valid());
-    drop(own);
-    for call in calls {
-        assert!(matches!(call.await.expect("no panic"), Err(AcquireError::Closed)));
-    }
-    assert!(nodes.keys(0).iter().all(|key| key.starts_with("redlock:semaphore:a:")), "{:?}", nodes.keys(0));
-}
-
 /// The limit for all clients is the largest number, until the last client with this number has ended.
 #[tokio::test(start_paused = true)]
 async fn largest_number_of_permits_is_the_limit() {
@@ -355,47 +337,6 @@ fn burst_of_tries_gets_all_permits() {
     }
 }
 
-/// 50 callers in five clients share three permits. The waits are similar, and the permits are rarely unused.
-/// Guarantee: Limited number
-#[test]
-fn callers_of_several_clients_wait_for_similar_times() {
-    const PERMITS: u32 = 3;
-    const JOB: Duration = ms(100);
-    const LENGTH: Duration = Duration::from_secs(10);
-    for seed in seeds(sized(1, 20)) {
-        in_paused_time(async {
-            let nodes = MemoryNodes::seeded(3, seed);
-            (0..3).for_each(|node| nodes.delay(node, ms(1)));
-            let start = Instant::now();
-            let work = async |semaphore: Semaphore| {
-                let mut waits = Vec::new();
-                while start.elapsed() < LENGTH {
-                    let asked = Instant::now();
-                    let guard = semaphore.acquire().await.expect("the permits become free");
-                    waits.push(asked.elapsed());
-                    sleep(JOB).await;
-                    drop(guard);
-                }
-                waits
-            };
-            let semaphores = (0..5).map(|_| nodes.redlock().semaphore("a", PERMITS as usize));
-            let callers = semaphores.flat_map(|semaphore| std::iter::repeat_n(semaphore, 10));
-            let mut waits = join_all(callers.map(work)).await.concat();
-            waits.sort_unstable();
-            let (median, p99) = (waits[waits.len() / 2], waits[waits.len() * 99 / 100]);
-            let longest = waits.last().expect("a wait");
-            let share = JOB * u32::try_from(waits.len()).expect("a small number") * 100 / PERMITS;
-            let used = share.as_millis() / start.elapsed().as_millis();
-            println!(
-                "seed {seed}: {} jobs, {used} % of the time used, {median:.1?}, {p99:.1?}, {longest:.1?}",
-                waits.len()
-            );
-            assert!(used > 90, "the permits were used for {used} % of the time");
-            assert!(p99 < median * 3, "one call in 100 waits for {p99:?}, and half of them for {median:?}");
-        });
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn backlog_is_as_fast_as_looping_tasks() {
     let nodes = MemoryNodes::seeded(1, 1);
@@ -418,27 +359,6 @@ async fn backlog_is_as_fast_as_looping_tasks() {
         println!("{permits} permits: {backlog:?} for a backlog, {looping:?} in loops");
         assert!(backlog <= looping.mul_f64(1.3), "{permits} permits: {backlog:?}, but {looping:?} in loops");
         nodes.assert_nothing_left();
-    }
-}
-
-/// Guarantee: Order of waiters
-#[tokio::test(start_paused = true)]
-async fn later_callers_of_a_served_client_do_not_overtake() {
-    let nodes = MemoryNodes::seeded(3, 1);
-    (0..3).for_each(|node| nodes.delay(node, ms(1)));
-    let [holder, busy, lone] = [(); 3].map(|()| nodes.redlock().semaphore("a", 4));
-    let mut guards = join_all((0..4).map(|_| holder.acquire())).await;
-    let mut calls = Vec::new();
-    for semaphore in [&busy, &lone, &busy, &busy] {
-        calls.push(tokio::spawn(semaphore.acquire()));
-        sleep(ms(100)).await;
-    }
-    for served in 1..=4 {
-        guards.pop();
-        // Each waiter polls once in this time.
-        sleep(ms(1_100)).await;
-        let finished: Vec<_> = calls.iter().map(|call| call.is_finished()).collect();
-        assert_eq!(finished, [0, 1, 2, 3].map(|call| call < served));
     }
 }
 
@@ -503,31 +423,6 @@ async fn default_timeout_of_a_permit_outlasts_a_restart() {
     .await;
     let _guard = waited.expect("the nodes can vote again");
     assert!(start.elapsed() > ms(35_000), "{:?}", start.elapsed());
-}
-
-/// A client that takes permits again and again does not keep others away.
-#[tokio::test(start_paused = true)]
-async fn busy_client_lets_others_acquire() {
-    let nodes = MemoryNodes::seeded(3, 1);
-    (0..3).for_each(|node| nodes.delay(node, ms(1)));
-    let (busy, lone) = (nodes.redlock().semaphore("a", 2), nodes.redlock().semaphore("a", 2));
-    let busy = join_all((0..20).map(|_| async {
-        loop {
-            busy.run(async |_| sleep(ms(10)).await).await.expect("a permit");
-        }
-    }));
-    let waits = async {
-        for _ in 0..20 {
-            sleep(ms(50)).await;
-            let start = Instant::now();
-            drop(lone.acquire().await.expect("a permit"));
-            assert!(start.elapsed() < ms(1_000), "waited for {:?}", start.elapsed());
-        }
-    };
-    tokio::select! {
-        _ = busy => unreachable!("an endless loop"),
-        () = waits => {}
-    }
 }
 
 /// Connected, but silent: the attempt after a notification needs the votes of all other nodes, so it must not begin too early.

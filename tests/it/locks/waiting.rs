@@ -576,61 +576,6 @@ async fn polling_waiter_joins_no_wait_list() {
     drop(scene.holder);
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Release {
-    /// The client asks for the lock again when the other client has already been notified.
-    Awaited,
-    /// The client asks again at once, so that it reaches the nodes before any other client.
-    Dropped,
-}
-
-/// Lets clients compete for a lock until one of them has had it `most` times. Returns how often each client had it. `tasks`
-/// contains the number of tasks of each client. Uses in-memory nodes and paused time, because the shares depend on the speed of
-/// the nodes.
-async fn shares(tasks: &[usize], most: u64, release: Release) -> Vec<u64> {
-    let nodes = MemoryNodes::new(3);
-    (0..3).for_each(|node| nodes.delay(node, Duration::from_micros(200)));
-    let shares = Rc::new(RefCell::new(vec![0; tasks.len()]));
-    let local = LocalSet::new();
-    for (client, tasks) in tasks.iter().enumerate() {
-        let redlock = nodes.redlock();
-        for _ in 0..*tasks {
-            let (mutex, shares) = (redlock.mutex("job"), shares.clone());
-            local.spawn_local(async move {
-                while shares.borrow().iter().all(|share| *share < most) {
-                    let guard = mutex.acquire().await.expect("the lock becomes free");
-                    shares.borrow_mut()[client] += 1;
-                    match release {
-                        Release::Awaited => guard.release().await.expect("the lock was held"),
-                        Release::Dropped => drop(guard),
-                    }
-                    tokio::task::yield_now().await;
-                }
-            });
-        }
-    }
-    local.await;
-    shares.take()
-}
-
-/// Guarantee: Order of waiters
-#[tokio::test(start_paused = true)]
-async fn client_that_reacquires_lets_others_go_first() {
-    for release in [Release::Awaited, Release::Dropped] {
-        let shares = shares(&[1, 1], 300, release).await;
-        assert!(shares.iter().all(|share| *share >= 240), "{release:?}: {shares:?}");
-    }
-}
-
-/// Guarantee: Order of waiters
-#[tokio::test(start_paused = true)]
-async fn client_with_many_tasks_lets_others_acquire() {
-    for release in [Release::Awaited, Release::Dropped] {
-        let shares = shares(&[8, 1], 800, release).await;
-        assert!(shares[0] >= 400 && shares[1] >= 20, "{release:?}: {shares:?}");
-    }
-}
-
 #[tokio::test]
 async fn waiters_above_max_waiters_are_refused() {
     let cluster = Cluster::start(1).await;
@@ -667,29 +612,5 @@ async fn waiter_acquires_when_the_lock_is_free() {
         ours.mutex("a").backoff(Backoff::exponential(secs(1), secs(300))).await.expect("free after 20 s");
     assert!(start.elapsed() >= secs(20) && start.elapsed() <= secs(21), "{:?}", start.elapsed());
     drop(guard);
-    nodes.assert_nothing_left();
-}
-
-#[tokio::test(start_paused = true)]
-async fn callers_of_one_client_acquire_in_order() {
-    let nodes = MemoryNodes::new(3);
-    let redlock = nodes.redlock();
-    let guard = redlock.mutex("a").acquire().await.expect("free");
-    let (order, mut taken) = tokio::sync::mpsc::unbounded_channel();
-    for number in 0..5 {
-        let (redlock, order) = (redlock.clone(), order.clone());
-        tokio::spawn(async move {
-            let guard = redlock.mutex("a").acquire().await.expect("the waiter gets the lock");
-            order.send(number).expect("the receiver exists");
-            drop(guard);
-        });
-        tokio::task::yield_now().await;
-    }
-    drop((guard, order));
-    let mut seen = Vec::new();
-    while let Some(number) = taken.recv().await {
-        seen.push(number);
-    }
-    assert_eq!(seen, [0, 1, 2, 3, 4]);
     nodes.assert_nothing_left();
 }
