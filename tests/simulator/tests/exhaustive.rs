@@ -1,4 +1,4 @@
-//! Searches every history of small scopes. `tests/run --all` also searches the larger ones, which takes about 20 minutes.
+//! Searches every history of small scopes. `tests/run --all` also searches the larger ones, which takes about half an hour.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -134,7 +134,7 @@ fn larger_cases() -> Vec<Case> {
         case("2 clients, 2 nodes of which one restarts empty", 8_082_292,
             Small { nodes: 2, faults: a_restart(), ..Small::default() }),
         case("3 clients, 3 nodes, no timers", 1_424_575, Small { clients: 3, ..three() }),
-        case("2 clients, 3 nodes of which one restarts empty, no timers", 19_722_169, Small { faults: a_restart(), ..three() }),
+        case("2 clients, 3 nodes of which one restarts empty, no timers", 19_424_067, Small { faults: a_restart(), ..three() }),
         case("3 clients, 1 node: two attempts", 24_789_812,
             Small { clients: 3, attempts: 2, ..Small::default() }),
     ]
