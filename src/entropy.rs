@@ -23,13 +23,13 @@ impl Entropy for SystemEntropy {
     }
 }
 
-/// Returns an id that no other process has, even after a fork.
+/// Returns a version 4 UUID that no other process has, even after a fork.
 ///
-/// Not from the crate `uuid`: any crate of the program can enable its feature `fast-rng`, whose state a fork copies.
+/// Not `Uuid::new_v4`: any crate of the program can enable the feature `fast-rng`, whose state a fork copies.
 pub(crate) fn unique() -> LeaseId {
     let mut bytes = [0; 16];
     SysRng.try_fill_bytes(&mut bytes).expect("the operating system has random numbers");
-    LeaseId(u128::from_ne_bytes(bytes))
+    LeaseId(uuid::Builder::from_random_bytes(bytes).into_uuid().as_u128())
 }
 
 /// A SplitMix64 generator, for in-memory nodes and simulated faults. A seed gives the same numbers on every machine
@@ -77,6 +77,15 @@ fn scrambled(state: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lease_id_is_written_as_a_version_4_uuid() {
+        for _ in 0..100 {
+            let id = uuid::Uuid::parse_str(&SystemEntropy.draw().lease_id.to_string()).expect("a UUID");
+            assert_eq!(id.get_version(), Some(uuid::Version::Random));
+            assert_eq!(id.get_variant(), uuid::Variant::RFC4122);
+        }
+    }
 
     #[test]
     fn same_seed_gives_the_same_numbers() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::text::printable_bytes;
 
-/// Random value of one attempt: 128 bits.
+/// Random value of one attempt: a version 4 UUID, or any 128 bits from 0.1.2 or a simulation.
 ///
 /// Each attempt needs a new one. Otherwise, a late roll-back of the first attempt would delete the key of the second.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

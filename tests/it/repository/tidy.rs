@@ -34,12 +34,13 @@ const LAYERS: [(&str, &[&str], &[&str]); 6] = [
 ];
 
 /// Words that the protocol must not contain: async code, I/O, randomness, logging, and collections with a random order.
-const IMPURE: [&str; 16] = [
+const IMPURE: [&str; 17] = [
     "tokio",
     "futures",
     "redis::",
     "rustix",
     "rand",
+    "uuid",
     "tracing",
     "Instant::now",
     "SystemTime",
