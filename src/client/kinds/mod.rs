@@ -1,7 +1,8 @@
 //! The algorithms of the kinds of locks. A [`Call`](super::call::Call) runs them, ends their waits, and gives back their locks.
 //!
-//! `mutex.rs` acquires one lock. The others, and jobs and elections, consist of such locks.
+//! `mutex.rs` acquires one lock. The others, and elections, consist of such locks.
 
+pub(crate) mod job;
 pub(crate) mod mutex;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;
