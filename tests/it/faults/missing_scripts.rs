@@ -327,6 +327,21 @@ async fn job_whose_script_is_lost_while_it_waits_does_not_start() {
     });
 }
 
+/// The client has connected with the permission, so it checks no script before it acquires the lock.
+/// Guarantee: One run of a job
+#[tokio::test]
+async fn job_whose_user_has_lost_eval_does_not_start() {
+    let cluster = Cluster::start(1).await;
+    let job = cluster.redlock().await.once("bill").slot("v1");
+    cluster.servers[0].type_in::<()>("ACL SETUSER locks -eval -script").await;
+    // Without the release, the last call finds the key of the one before it.
+    for missing in SCRIPTS_OF_A_JOB[..2].iter().flat_map(|script| [script; 2]) {
+        load_all_except(&cluster.servers[0], missing).await;
+        let result = promptly(job.clone().run(async |_lock| ())).await;
+        assert!(matches!(result, Err(RunError::Acquire(AcquireError::Refused(_)))), "{result:?}");
+    }
+}
+
 #[tokio::test]
 async fn job_sends_missing_scripts_if_the_user_may() {
     let cluster = Cluster::start(1).await;

@@ -306,13 +306,13 @@ impl Checker {
         (before, state): (JobState, JobState),
         (silent, lost): (usize, usize),
     ) -> Result<(), Violation> {
-        let is_reading = matches!(before, JobState::Reading { .. });
+        let is_reading = before == JobState::Reading;
         let is_recording = matches!(state, JobState::Recording { .. });
         let may_run_again = lost > 0 && lost + silent > world.scope().nodes / 2;
         if is_reading && (state == JobState::Running || is_recording) && self.job_is_done && !may_run_again {
             return Err(Violation::RanAgain(client));
         }
-        if matches!(state, JobState::Restoring { .. }) && !self.job_may_be_recorded {
+        if state == JobState::Extending && !self.job_may_be_recorded {
             return Err(Violation::SkippedWithoutSuccess(client));
         }
         self.job_may_be_recorded |= is_recording && world.holds_until(client).is_some();

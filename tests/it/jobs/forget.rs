@@ -1,0 +1,71 @@
+//! A skipped call restores a record that a node has lost, but not one that is forgotten.
+
+use redlock_quorum::testing::{MemoryNodes, Partition};
+use redlock_quorum::{Once, OnceJob, Redlock};
+use tokio::time::sleep;
+
+use crate::common::{HOUR, MINUTE, ms};
+
+fn job(redlock: &Redlock, remembers: bool) -> OnceJob {
+    let job = redlock.once("reindex").slot("shop");
+    if remembers { job.remember(HOUR) } else { job }
+}
+
+async fn runs(job: OnceJob) -> bool {
+    job.run(async |_| ()).await.expect("a quorum") == Once::Ran(())
+}
+
+/// The deletion reaches the first node at once, and the others 150 ms later.
+#[tokio::test(start_paused = true)]
+async fn record_forgotten_during_a_skipped_call_stays_deleted() {
+    for (count, remembers) in [(1, false), (1, true), (3, false), (3, true)] {
+        for moment in (0..300).step_by(15) {
+            let nodes = MemoryNodes::seeded(count, moment);
+            (0..count).for_each(|node| nodes.delay(node, ms(20)));
+            let (caller, operator) = (nodes.redlock(), nodes.redlock());
+            assert!(runs(job(&caller, remembers)).await);
+            nodes.partition(&operator, 1..count, Partition::CommandsHeld);
+            let (has_run, forgotten, ()) = tokio::join!(
+                async {
+                    sleep(ms(200)).await;
+                    runs(job(&caller, remembers)).await
+                },
+                async {
+                    sleep(ms(moment)).await;
+                    job(&operator, remembers).forget().await
+                },
+                async {
+                    sleep(ms(moment + 150)).await;
+                    nodes.reconnect(&operator);
+                },
+            );
+            forgotten.expect("all nodes reply");
+            assert!(has_run || runs(job(&caller, remembers)).await, "{count}, {remembers}, {moment} ms");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_lost_by_one_node_after_the_other_is_restored() {
+    for remembers in [false, true] {
+        let nodes = MemoryNodes::new(3);
+        let redlock = nodes.redlock();
+        assert!(runs(job(&redlock, remembers)).await);
+        for node in 0..3 {
+            nodes.restart_empty(node);
+            assert!(!runs(job(&redlock, remembers)).await, "{remembers}, node {node}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_forgotten_during_the_run_stays_deleted() {
+    let nodes = MemoryNodes::new(3);
+    let job = nodes.redlock().once("reindex").every(MINUTE).at_most_once();
+    let ran = job.clone().run(async |_| {
+        job.forget().await.expect("all nodes reply");
+        sleep(MINUTE).await;
+    });
+    assert_eq!(ran.await.expect("a quorum"), Once::Ran(()));
+    nodes.assert_nothing_left();
+}

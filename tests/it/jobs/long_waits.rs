@@ -1,0 +1,112 @@
+//! Runs and waits that outlast the record of their slot, which lives for ten minutes here.
+
+use std::future::pending;
+use std::pin::pin;
+
+use futures::future::join_all;
+use redlock_quorum::testing::{MemoryNodes, Partition};
+use redlock_quorum::{AcquireError, Once, OnceJob, Redlock, RunError, Skipped};
+use tokio::time::{sleep, timeout};
+
+use crate::common::{HOUR, MINUTE, secs};
+
+const DONE: Once<()> = Once::Skipped(Skipped::Done);
+
+fn payout(redlock: &Redlock) -> OnceJob {
+    redlock.once("payout").every(5 * MINUTE).wait()
+}
+
+fn is_unknown(result: &Result<Once<()>, RunError>) -> bool {
+    matches!(result, Err(RunError::Acquire(AcquireError::RunUnknown { .. })))
+}
+
+/// Guarantee: One run of a job
+#[tokio::test(start_paused = true)]
+async fn waiters_behind_a_long_run_skip_the_slot() {
+    let nodes = MemoryNodes::like_production(3, 1);
+    let (one, other) = (nodes.redlock(), nodes.redlock());
+    let calls = [&one, &one, &other, &other].map(async |redlock| {
+        payout(redlock).at_most_once().run(|_| sleep(11 * MINUTE)).await.expect("a quorum")
+    });
+    assert_eq!(join_all(calls).await, [Once::Ran(()), DONE, DONE, DONE]);
+}
+
+/// The waiters of released versions depend on this.
+#[tokio::test(start_paused = true)]
+async fn long_run_without_waiters_extends_only_a_default_record() {
+    let nodes = MemoryNodes::new(1);
+    let redlock = nodes.redlock();
+    for (job, records) in [(redlock.once("a").slot("1").remember(10 * MINUTE), 0), (payout(&redlock), 1)] {
+        let ran = job.at_most_once().run(|_| sleep(11 * MINUTE)).await;
+        assert_eq!(ran.expect("a quorum"), Once::Ran(()));
+        assert_eq!(nodes.keys(0).len(), records);
+    }
+}
+
+/// Guarantee: One run of a job
+#[tokio::test(start_paused = true)]
+async fn waiter_behind_a_dead_run_with_a_long_ttl_skips_the_slot() {
+    let nodes = MemoryNodes::new(1);
+    let client = || nodes.builder().max_ttl(HOUR).ttl(15 * MINUTE).connect_lazy().expect("valid");
+    let (dying, waiter) = (client(), client());
+    tokio::spawn(payout(&dying).at_most_once().run(|_| pending::<()>()));
+    sleep(secs(1)).await;
+    nodes.partition(&dying, [0], Partition::CommandsLost);
+    assert_eq!(payout(&waiter).run(async |_| ()).await.expect("a quorum"), DONE);
+}
+
+/// A local waiter asks no node for the lock. A remote one is partitioned for less than half the life of a record.
+#[tokio::test(start_paused = true)]
+async fn waiter_takes_over_a_long_run_that_fails() {
+    for is_local in [false, true] {
+        let nodes = MemoryNodes::new(3);
+        let first = nodes.redlock();
+        let waiter = if is_local { first.clone() } else { nodes.redlock() };
+        let fails = payout(&first).run(async |_| {
+            if !is_local {
+                nodes.partition(&waiter, 0..3, Partition::CommandsLost);
+            }
+            sleep(4 * MINUTE).await;
+            nodes.heal();
+            sleep(7 * MINUTE).await;
+            Err::<(), ()>(())
+        });
+        let (failed, waited) = tokio::join!(fails, payout(&waiter).run(async |_| ()));
+        assert_eq!(failed.expect("a quorum"), Once::Ran(Err(())));
+        assert_eq!(waited.expect("a quorum"), Once::Ran(()));
+    }
+}
+
+/// After the partition, the waiter has replies for a minute before it gets the lock.
+/// Guarantee: One run of a job
+#[tokio::test(start_paused = true)]
+async fn partitioned_waiter_fails_only_if_the_record_is_gone() {
+    for (minutes, is_gone) in [(8, false), (11, true)] {
+        let nodes = MemoryNodes::new(3);
+        let (first, waiter) = (nodes.redlock(), nodes.redlock());
+        let status = payout(&first).inspect().await.expect("a quorum");
+        nodes.partition(&waiter, 0..2, Partition::CommandsLost);
+        nodes.partition(&waiter, [2], Partition::AnswersLost);
+        assert_eq!(payout(&first).run(async |_| ()).await.expect("a quorum"), Once::Ran(()));
+        let (waited, ()) = tokio::join!(payout(&waiter).run(async |_| ()), async {
+            sleep(minutes * MINUTE).await;
+            nodes.hold(status.lock_name(), MINUTE);
+            nodes.heal();
+        });
+        assert!(if is_gone { is_unknown(&waited) } else { matches!(waited, Ok(DONE)) }, "{waited:?}");
+    }
+}
+
+/// Guarantee: One run of a job
+#[tokio::test(start_paused = true)]
+async fn waiter_that_sleeps_until_the_record_is_gone_fails() {
+    let nodes = MemoryNodes::new(3);
+    tokio::spawn(payout(&nodes.redlock()).run(|_| sleep(MINUTE)));
+    sleep(secs(1)).await;
+    let mut waiter = pin!(payout(&nodes.redlock()).run(async |_| ()));
+    assert!(timeout(secs(1), &mut waiter).await.is_err());
+    sleep(12 * MINUTE).await;
+    let waited = waiter.await;
+    assert!(is_unknown(&waited), "{waited:?}");
+    assert!(format!("{waited:?}").contains("no reply from a quorum for 721s"), "{waited:?}");
+}
