@@ -10,7 +10,9 @@ use crate::api::election::{self, ElectionStatus, Leader, LeaderChange, LeaderHan
 use crate::api::lock::guard::Owner;
 use crate::api::lock::inspect::Inspection;
 use crate::api::lock::run::{Finished, HoldEnd};
-use crate::error::{AcquireError, InspectError, ProclaimError, ReleaseError, RunError, SettingsError};
+use crate::error::{
+    AcquireError, InspectError, LossCause, ProclaimError, ReleaseError, RunError, SettingsError,
+};
 use crate::protocol::fencing::token::FencingToken;
 use crate::thread::BackgroundThread;
 
@@ -73,7 +75,7 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// See [`RunError`]. `Lost` is returned after `lead` has ended, but not if it ended while the lease was still valid.
+    /// See [`RunError`]. `Lost` is returned after `lead` has ended, if it has seen the loss, or the lease was no longer valid.
     pub fn try_run<T>(&self, lead: impl FnOnce(&Leadership) -> T) -> Result<Option<T>, RunError> {
         let Some(leadership) = self.try_campaign()? else { return Ok(None) };
         let (end, value) = leadership.run(Owner::Run, lead);
@@ -172,6 +174,11 @@ impl Leadership {
         self.handle.is_lost()
     }
 
+    /// Why the leadership is lost. `None` until [`is_lost`](Leadership::is_lost) is `true`.
+    pub fn loss_cause(&self) -> Option<LossCause> {
+        self.handle.loss_cause()
+    }
+
     /// The time until the leadership is lost, if it is not renewed. Does not ask the nodes.
     pub fn remaining(&self) -> Duration {
         self.handle.remaining()
@@ -257,10 +264,7 @@ impl fmt::Debug for Election {
 
 impl fmt::Debug for Leadership {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Leadership")
-            .field("term", &self.term())
-            .field("remaining", &self.remaining())
-            .finish()
+        self.handle.describe("Leadership", f)
     }
 }
 

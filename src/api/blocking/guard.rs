@@ -10,7 +10,7 @@ use crate::api::lock::fenced;
 use crate::api::lock::guard::{self, Owner};
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::run::HoldEnd;
-use crate::error::{ExtendError, ReleaseError, ValidityError};
+use crate::error::{ExtendError, LossCause, ReleaseError, ValidityError};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
 use crate::thread::BackgroundThread;
@@ -64,6 +64,11 @@ impl Guard {
     /// Returns whether the work must stop. Check it before each step: see [`Guard::is_lost`](crate::Guard::is_lost).
     pub fn is_lost(&self) -> bool {
         self.held().is_lost()
+    }
+
+    /// Why the lock is lost. `None` until [`is_lost`](Guard::is_lost) is `true`.
+    pub fn loss_cause(&self) -> Option<LossCause> {
+        self.held().loss_cause()
     }
 
     /// Returns `false` once the lock has expired. That is too late to stop: see [`Guard::is_valid`](crate::Guard::is_valid).

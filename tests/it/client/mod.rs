@@ -22,5 +22,6 @@ mod runtimes;
 mod settings;
 mod shutdown;
 mod spawning;
+mod stopped_work;
 mod unpolled_calls;
 mod verbs;

@@ -1,0 +1,82 @@
+//! Synchronous work that ends after the loss is signalled, while the lock is still valid.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use redlock_quorum::testing::MemoryNodes;
+use redlock_quorum::{Finished, LockHandle, Once, RedlockBuilder, Renewal, RunError};
+
+use crate::common::{MINUTE, ms, secs};
+
+const MARGIN: Duration = secs(59);
+
+/// Its locks are lost after 400 ms, and valid for almost a minute.
+fn builder() -> RedlockBuilder {
+    MemoryNodes::new(1).builder().max_ttl(MINUTE).ttl(MINUTE).margin(MARGIN).renewal(Renewal::Never)
+}
+
+/// Does not look at the loss.
+fn work_into_the_margin(lock: &LockHandle) {
+    std::thread::sleep(lock.remaining().saturating_sub(MARGIN) + ms(1));
+}
+
+#[tokio::test]
+async fn run_blocking_is_lost_only_if_the_work_has_seen_the_loss() {
+    let checks: [fn(&LockHandle) -> bool; 5] = [
+        LockHandle::is_lost,
+        |lock| lock.lost().now_or_never().is_some(),
+        |lock| lock.ensure_valid_for(MINUTE).is_err(),
+        |lock| lock.extend(MINUTE).now_or_never().is_some_and(|result| result.is_err()),
+        |lock| lock.ensure_valid_for(ms(1)).is_ok(),
+    ];
+    let runs = checks.map(async |check| {
+        let run = builder().connect_lazy().expect("valid").mutex("a").run_blocking(move |lock| {
+            work_into_the_margin(&lock);
+            assert!(check(&lock));
+        });
+        run.await.map_err(|error| assert!(matches!(error, RunError::Lost), "{error}"))
+    });
+    assert_eq!(futures::future::join_all(runs).await, [Err(()), Err(()), Err(()), Err(()), Ok(())]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_to_end_and_jobs_keep_their_results_after_a_seen_loss() {
+    let redlock = builder().connect_lazy().expect("valid");
+    assert_eq!(redlock.mutex("a").run_to_end(|lock| lock.lost()).await.expect("free"), Finished::Held(()));
+    let job = redlock.once("b").slot("1").run_to_end(|lock| lock.lost());
+    assert_eq!(job.await.expect("free"), Once::Ran(()));
+}
+
+#[cfg(feature = "blocking")]
+#[test]
+fn blocking_run_is_lost_only_if_the_work_has_seen_the_loss() {
+    for looks in [true, false] {
+        let result = builder().connect_blocking().expect("valid").mutex("a").run(|guard| {
+            work_into_the_margin(&guard.handle());
+            looks && guard.is_lost()
+        });
+        assert!(matches!((looks, &result), (true, Err(RunError::Lost)) | (false, Ok(false))), "{result:?}");
+    }
+}
+
+/// The library itself watches a leadership, which must not count.
+#[cfg(feature = "blocking")]
+#[test]
+fn blocking_leader_is_lost_only_if_it_has_seen_the_loss() {
+    for looks in [true, false] {
+        let nodes = MemoryNodes::new(1);
+        let redlock = nodes.builder().max_ttl(MINUTE).connect_blocking().expect("valid");
+        let election = redlock.election("a").lease(MINUTE).renew_deadline(secs(1)).retry(ms(100));
+        let result = election.try_run(|leader| {
+            nodes.stop(0);
+            while election.status().is_leader() {
+                std::thread::sleep(ms(50));
+            }
+            looks && !leader.is_leader()
+        });
+        assert!(
+            matches!((looks, &result), (true, Err(RunError::Lost)) | (false, Ok(Some(false)))),
+            "{result:?}"
+        );
+    }
+}
