@@ -68,6 +68,11 @@ impl LockRequest {
         self.options.get_or_insert_with(|| Box::new(self.client.settings.options.clone()))
     }
 
+    /// A caller that passes the rest of its deadline, of which nothing is left, still gets one attempt.
+    pub(crate) fn tries_once(&self) -> bool {
+        self.acquire_timeout == Some(Duration::ZERO)
+    }
+
     pub(crate) fn key(&self) -> Key {
         let key = Key::of_lock(&self.namespace, &self.resource);
         if self.access == Access::Read { key.with(Usage::Shared) } else { key }

@@ -63,11 +63,11 @@ impl Kind for AnyLock {
         }
     }
 
-    async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
+    async fn try_once(&self) -> Result<Guard, AcquireError> {
         match &self.0 {
-            Inner::One(lock) => lock.try_now().await,
-            Inner::Set(lock) => lock.try_now().await,
-            Inner::Semaphore(lock) => lock.try_now().await,
+            Inner::One(lock) => lock.try_once().await,
+            Inner::Set(lock) => lock.try_once().await,
+            Inner::Semaphore(lock) => lock.try_once().await,
         }
     }
 

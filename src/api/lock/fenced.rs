@@ -98,8 +98,8 @@ impl Kind for FencedMutex {
         self.0.wait()
     }
 
-    fn try_now(&self) -> impl Future<Output = Result<Option<Guard>, AcquireError>> {
-        self.0.try_now()
+    fn try_once(&self) -> impl Future<Output = Result<Guard, AcquireError>> {
+        self.0.try_once()
     }
 
     fn ask(&self, question: Question) -> impl Future<Output = Result<Inspection, InspectError>> {

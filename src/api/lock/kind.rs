@@ -15,8 +15,8 @@ pub(crate) trait Kind: Clone {
     /// Acquires the lock, waiting up to the timeout.
     async fn wait(&self) -> Result<Guard, AcquireError>;
 
-    /// Acquires the lock if it is free.
-    async fn try_now(&self) -> Result<Option<Guard>, AcquireError>;
+    /// Acquires the lock if it is free. Otherwise, fails with `Held`.
+    async fn try_once(&self) -> Result<Guard, AcquireError>;
 
     /// Sends a question about each of its locks to all nodes.
     async fn ask(&self, question: Question) -> Result<Self::State, InspectError>;

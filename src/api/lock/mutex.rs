@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
-use crate::api::lock::kind::{Kind, unless_held};
+use crate::api::lock::kind::Kind;
 use crate::client::call::Call;
 use crate::client::claim::{CheckedLock, Purpose};
 use crate::client::kinds::{mutex, rwlock};
@@ -43,6 +43,9 @@ impl Kind for Mutex {
     }
 
     async fn wait(&self) -> Result<Guard, AcquireError> {
+        if self.request.tries_once() {
+            return self.try_once().await;
+        }
         let call = Call::waiting(&self.request)?;
         let won = match self.request.access {
             Access::Mutex => call.run(mutex::acquire).await,
@@ -52,13 +55,13 @@ impl Kind for Mutex {
         won.map(Guard::new)
     }
 
-    async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
+    async fn try_once(&self) -> Result<Guard, AcquireError> {
         let call = Call::trying(&self.request)?;
         let won = match self.request.access {
             Access::Mutex | Access::Read => call.run(mutex::try_acquire).await,
             Access::Write => call.run(rwlock::try_write).await,
         };
-        unless_held(won.map(Guard::new))
+        won.map(Guard::new)
     }
 
     async fn ask(&self, question: Question) -> Result<Inspection, InspectError> {

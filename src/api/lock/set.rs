@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
-use crate::api::lock::kind::{Kind, unless_held};
+use crate::api::lock::kind::Kind;
 use crate::api::lock::mutex::Mutex;
 use crate::client::call::Call;
 use crate::client::claim::CheckedLock;
@@ -73,14 +73,17 @@ impl Kind for MutexAll {
 
     async fn wait(&self) -> Result<Guard, AcquireError> {
         let locks = self.check()?;
+        if self.mutexes[0].request.tries_once() {
+            return self.try_once().await;
+        }
         let call = Call::waiting(&self.mutexes[0].request)?;
         call.run(|call| set::acquire(call, locks.clone())).await.map(Guard::of_all)
     }
 
-    async fn try_now(&self) -> Result<Option<Guard>, AcquireError> {
+    async fn try_once(&self) -> Result<Guard, AcquireError> {
         let locks = self.check()?;
         let call = Call::trying(&self.mutexes[0].request)?;
-        unless_held(call.run(|call| set::try_acquire(call, locks.clone())).await.map(Guard::of_all))
+        call.run(|call| set::try_acquire(call, locks.clone())).await.map(Guard::of_all)
     }
 
     async fn ask(&self, question: Question) -> Result<Vec<Inspection>, InspectError> {

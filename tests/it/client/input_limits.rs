@@ -116,10 +116,6 @@ async fn invalid_input_is_rejected_with_field_value_and_limit() {
             "ttl is 11s, but must be at most the max_ttl of 10s, unless the lock is renewed automatically",
         ),
         (
-            mutex().acquire_timeout(Duration::ZERO),
-            "acquire_timeout is 0ns, but must be above zero; to acquire without waiting, use try_acquire",
-        ),
-        (
             mutex().backoff(Backoff::exponential(Duration::ZERO, secs(1))),
             "backoff is 0ns, but must be above zero",
         ),

@@ -50,6 +50,36 @@ async fn one_function_runs_under_any_kind_of_lock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn timeout_of_zero_makes_one_attempt() {
+    let nodes = MemoryNodes::new(3);
+    (0..3).for_each(|node| nodes.delay(node, SECOND / 100));
+    let locks = || {
+        let redlock = nodes.redlock();
+        let locks: [AnyLock; 5] = [
+            redlock.mutex("a").into(),
+            redlock.fenced_mutex("b").into(),
+            redlock.mutex_all(["c", "d"]).into(),
+            redlock.semaphore("e", 1).into(),
+            redlock.rwlock("f").write().into(),
+        ];
+        locks.map(|lock| lock.acquire_timeout(Duration::ZERO))
+    };
+    let start = Instant::now();
+    for (ours, theirs) in locks().into_iter().zip(locks()) {
+        let _guard = ours.acquire().await.expect("free");
+        for lock in [ours, theirs] {
+            assert!(matches!(lock.acquire().await, Err(AcquireError::Held(_))), "{lock:?}");
+        }
+    }
+    let job = || nodes.redlock().once("a").slot("1").wait().acquire_timeout(Duration::ZERO);
+    hang(job()).await;
+    assert!(matches!(job().run(async |_| ()).await, Err(RunError::Acquire(AcquireError::Held(_)))));
+    assert!(start.elapsed() < SECOND);
+    let error = nodes.builder().acquire_timeout(Duration::ZERO).connect_lazy().expect_err("invalid");
+    assert!(error.to_string().starts_with("acquire_timeout is 0ns"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn set_can_be_inspected_and_released_by_force() {
     let nodes = MemoryNodes::new(3);
     let guard = nodes.redlock().mutex_all(["c", "a"]).metadata("transfer").await.expect("free");
@@ -160,11 +190,9 @@ async fn job_that_runs_to_its_end_returns_its_result_after_a_loss() {
 #[tokio::test(start_paused = true)]
 async fn invalid_setting_of_a_job_is_reported_by_its_name() {
     let job = MemoryNodes::new(1).redlock().once("a").slot("1").no_overlap();
-    for (name, job) in [
-        ("hold_at_most", job.clone().hold_at_most(Duration::ZERO)),
-        ("acquire_timeout", job.clone().acquire_timeout(Duration::ZERO)),
-        ("ttl", job.ttl(Duration::ZERO)),
-    ] {
+    for (name, job) in
+        [("hold_at_most", job.clone().hold_at_most(Duration::ZERO)), ("ttl", job.ttl(Duration::ZERO))]
+    {
         let error = job.run(async |_| ()).await.expect_err("invalid");
         assert!(error.to_string().starts_with(&format!("{name} is 0ns")), "{error}");
     }
