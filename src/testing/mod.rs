@@ -148,6 +148,7 @@ impl MemoryNodes {
 
     /// Returns a handle to the same nodes, with another namespace for [`hold`](MemoryNodes::hold), [`lose`](MemoryNodes::lose),
     /// [`evict`](MemoryNodes::evict) and new clients.
+    #[must_use = "this returns a new handle, and leaves this one as it is"]
     pub fn namespace(&self, namespace: impl AsRef<str>) -> MemoryNodes {
         MemoryNodes { group: self.group.clone(), namespace: namespace.as_ref().into() }
     }

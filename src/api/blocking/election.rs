@@ -36,6 +36,7 @@ use crate::thread::BackgroundThread;
 /// # }
 /// ```
 #[derive(Clone)]
+#[must_use = "this does not campaign: call `campaign` or `run`"]
 pub struct Election {
     pub(super) election: election::Election,
     pub(super) thread: Arc<BackgroundThread>,

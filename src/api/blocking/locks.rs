@@ -12,6 +12,7 @@ macro_rules! locks {
     ($($(#[$doc:meta])+ $Lock:ident,)+) => {$(
         $(#[$doc])+
         #[derive(Clone)]
+        #[must_use = "this does not acquire the lock: call `acquire` or `run`"]
         pub struct $Lock {
             pub(crate) lock: crate::$Lock,
             pub(crate) thread: Arc<BackgroundThread>,

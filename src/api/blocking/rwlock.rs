@@ -22,6 +22,7 @@ use crate::thread::BackgroundThread;
 /// # }
 /// ```
 #[derive(Clone)]
+#[must_use = "this does not acquire the lock: call `read` or `write`"]
 pub struct RwLock {
     pub(super) lock: crate::RwLock,
     pub(super) thread: Arc<BackgroundThread>,
@@ -44,19 +45,16 @@ impl RwLock {
     }
 
     /// The side of the readers. See [`RwLock::read`](crate::RwLock::read).
-    #[must_use = "this does not acquire the lock: call `acquire` or `run`"]
     pub fn reader(&self) -> Mutex {
         Mutex { lock: self.lock.read(), thread: self.thread.clone() }
     }
 
     /// The side of the writers. See [`RwLock::write`](crate::RwLock::write).
-    #[must_use = "this does not acquire the lock: call `acquire` or `run`"]
     pub fn writer(&self) -> Mutex {
         Mutex { lock: self.lock.write(), thread: self.thread.clone() }
     }
 
     /// The side of the writers, with a fencing token. See [`RwLock::fenced_write`](crate::RwLock::fenced_write).
-    #[must_use = "this does not acquire the lock: call `acquire` or `run`"]
     pub fn fenced_writer(&self) -> FencedMutex {
         FencedMutex { lock: self.lock.fenced_write(), thread: self.thread.clone() }
     }

@@ -34,6 +34,7 @@ use crate::error::{AcquireError, InspectError};
 /// # }
 /// ```
 #[derive(Clone)]
+#[must_use = "this does not acquire the lock: call `acquire` or `run`"]
 pub struct AnyLock(Inner);
 
 #[derive(Clone)]

@@ -79,6 +79,7 @@ use crate::protocol::fencing::token::FencingToken;
 /// ```
 #[doc(alias = "fencing token")]
 #[derive(Clone)]
+#[must_use = "this does not acquire the lock: call `acquire` or `run`"]
 pub struct FencedMutex(pub(super) Mutex);
 
 impl FencedMutex {

@@ -30,7 +30,17 @@ use crate::error::{AcquireError, InspectError};
 /// # Ok(())
 /// # }
 /// ```
+///
+/// The compiler warns of a setting that has no effect:
+///
+/// ```compile_fail
+/// # #![deny(unused_must_use)]
+/// # fn example(redlock: redlock_quorum::Redlock, ttl: std::time::Duration) {
+/// redlock.mutex("a").ttl(ttl);
+/// # }
+/// ```
 #[derive(Clone)]
+#[must_use = "this does not acquire the lock: call `acquire` or `run`"]
 pub struct Mutex {
     pub(crate) request: Arc<LockRequest>,
 }

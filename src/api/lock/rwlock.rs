@@ -36,6 +36,7 @@ use crate::client::request::Access;
 /// ```
 #[doc(alias("ReadWriteLock", "ReaderWriterLock", "shared lock"))]
 #[derive(Clone)]
+#[must_use = "this does not acquire the lock: call `read` or `write`"]
 pub struct RwLock(Mutex);
 
 impl RwLock {
@@ -46,20 +47,17 @@ impl RwLock {
     /// The side of the readers. No I/O. Acquiring it takes one round trip if no writer holds the lock or waits for it.
     ///
     /// Readers have no fencing token, and [`hold_at_least`](Mutex::hold_at_least) is an error. The default [group](Mutex::group) is `read`.
-    #[must_use = "this does not acquire the lock: await it, or call `run`"]
     pub fn read(&self) -> Mutex {
         self.side(Access::Read, "read")
     }
 
     /// The side of the writers. No I/O. Acquiring it takes two round trips if nobody holds the lock or waits for it. The default
     /// [group](Mutex::group) is `write`.
-    #[must_use = "this does not acquire the lock: await it, or call `run`"]
     pub fn write(&self) -> Mutex {
         self.side(Access::Write, "write")
     }
 
     /// Like [`write`](RwLock::write), with a [fencing token](crate::FencingToken) and the rules of a [`FencedMutex`].
-    #[must_use = "this does not acquire the lock: await it, or call `run`"]
     pub fn fenced_write(&self) -> FencedMutex {
         FencedMutex::new(self.write())
     }

@@ -46,6 +46,7 @@ use crate::protocol::settings::check_resource_count;
 /// # }
 /// ```
 #[derive(Clone)]
+#[must_use = "this does not acquire the lock: call `acquire` or `run`"]
 pub struct MutexAll {
     /// Sorted by resource, without duplicates.
     mutexes: Vec<Mutex>,

@@ -78,7 +78,7 @@ fn certificate_file_above_the_limit_is_refused() {
     let mut node = serde_json::json!({"address": "rediss://a"});
     let settings = ["ca_certificate", "client_certificate", "client_key"];
     settings.iter().for_each(|setting| node[setting] = largest.to_str().into());
-    serde_json::from_value::<NodeConfig>(node.clone()).expect("only a connect parses the files");
+    let _ = serde_json::from_value::<NodeConfig>(node.clone()).expect("only a connect parses the files");
     for setting in settings {
         let mut node = node.clone();
         node[setting] = larger.to_str().into();
