@@ -9,6 +9,7 @@ use harness::size::sized;
 mod callers;
 mod causes;
 mod faults;
+mod jobs;
 pub(crate) mod kinds;
 mod ledger;
 mod rwlock;
