@@ -1,0 +1,4 @@
+//! The unit tests of the simulator. Cargo.toml says why they are not beside their code.
+
+mod choose;
+mod clock;
