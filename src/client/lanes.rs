@@ -1,8 +1,8 @@
 //! What the callers in the local queues of readers and of semaphores leave for the next one. `kinds/` uses it.
 
+use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 
 use crate::client::claim::CheckedLock;
@@ -22,7 +22,9 @@ pub(crate) struct PermitClaims {
     pub(super) group: Arc<str>,
     /// All claims poll at fixed intervals from this time.
     pub(super) began: Instant,
-    /// Each returns the index of its permit.
-    pub(super) running: FuturesUnordered<BoxFuture<'static, (usize, Result<WonLock, AcquireError>)>>,
+    pub(super) running: FuturesUnordered<PermitClaim>,
     pub(super) ended: Vec<usize>,
 }
+
+/// Returns the index of its permit. The public futures of a semaphore contain it, and must stay `Sync`.
+type PermitClaim = Pin<Box<dyn Future<Output = (usize, Result<WonLock, AcquireError>)> + Send + Sync>>;
