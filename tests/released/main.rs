@@ -48,6 +48,15 @@ mod renderer;
 mod reports;
 mod tasks;
 
+// Written for 0f72059.
+#[cfg(feature = "simulation")]
+mod auto_traits;
+mod consumer;
+mod desktop;
+mod reminder;
+#[cfg(feature = "simulation")]
+mod warehouse;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
