@@ -9,7 +9,7 @@ use harness::proxy::{Direction, Proxy};
 use harness::{Cluster, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{bash, group_of_program, on_thread, output_of, redlock, run};
+use super::{SHELLS, bash, group_of_program, on_thread, output_of, path_with_sh, redlock, run};
 
 /// The server has set the key, and its reply is still on the way.
 #[tokio::test]
@@ -31,9 +31,9 @@ async fn standby_that_is_signalled_as_it_wins_leaves_no_key() {
         let proxy = Proxy::before(server.port()).await;
         proxy.delay([Direction::ToClient], Duration::from_millis(500));
         let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));
-        command.env("REDLOCK_NODES", proxy.address()).env("REDLOCK_NODE_TIMEOUT", "5s");
+        command.env("REDLOCK_NODES", proxy.address());
         command.env("REDLOCK_TTL", "100s").env("REDLOCK_MAX_TTL", "100s");
-        command.env("REDLOCK_CONNECT_TIMEOUT", "10s").args(arguments.split(' ')).args(["--", "sleep", "60"]);
+        command.args(arguments.split(' ')).args(["--", "sleep", "60"]);
         let command = command.spawn().expect("started");
         until(arguments, async || server.value(key).await.is_some()).await;
         kill_process(Pid::from_child(&command), signal).expect("it runs");
@@ -44,6 +44,30 @@ async fn standby_that_is_signalled_as_it_wins_leaves_no_key() {
         keys.iter().any(|key| key.starts_with("redlock:")).then_some(arguments)
     }));
     assert_eq!(left.await.into_iter().flatten().collect::<Vec<_>>(), [""; 0]);
+}
+
+/// After an exit code of 0, a script would continue as if the program had run.
+#[tokio::test]
+async fn signalled_waiter_reports_the_signal_with_any_sh() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let holder = cluster.redlock().await;
+    let [system, bash] = SHELLS.map(|shell| path_with_sh(&cluster, shell));
+    for (shell, path) in [("sh", system), ("bash", bash), ("none", "/nonexistent".to_owned())] {
+        for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2] {
+            let name = format!("{shell}-{}", signal.as_raw());
+            let _guard = holder.mutex(&name).await.expect("free");
+            let mut command = redlock(&cluster);
+            // QUIT can leave a core dump.
+            command.current_dir(server.directory()).env("PATH", &path);
+            let command = command.args(["run", &name, "--", "/bin/true"]).spawn().expect("started");
+            until("it waits", async || server.type_in(&format!("EXISTS redlock#wait:{name}")).await).await;
+            kill_process(Pid::from_child(&command), signal).expect("it runs");
+            let status = output_of(command).await.status;
+            let reported = status.signal().or(status.code().map(|code| code - 128));
+            assert_eq!(reported, Some(signal.as_raw()), "{name}: {status}");
+        }
+    }
 }
 
 /// It holds the lock of its own slot meanwhile.
