@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::try_join_all;
 use harness::size::sized;
-use harness::{CONNECT_TIMEOUT, Cluster, LONG_TTL, NODE_TIMEOUT, PROMPT, promptly, until};
+use harness::{Cluster, LONG_TTL, PROMPT, promptly, until};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::task::yield_now;
@@ -246,7 +246,6 @@ fn guards_dropped_while_their_runtime_ends_leave_no_key() {
         // A client from the harness would be of another copy of this crate, without the pauses.
         let builder =
             Redlock::builder().nodes(cluster.addresses()).restart_protection(RestartProtection::Off);
-        let builder = builder.node_timeout(NODE_TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
         let redlock = runtime.block_on(builder.ttl(LONG_TTL).max_ttl(LONG_TTL).connect()).expect("a server");
         let barrier = Barrier::new(4);
         let guards = ["a", "b", "c"].map(|name| {

@@ -9,7 +9,7 @@ use harness::pausable::PausableClient;
 use harness::process::memory_kib;
 use harness::size::sized;
 use harness::storm::seed;
-use harness::{Cluster, LONG_TTL, NODE_TIMEOUT, PROMPT, SHORT_TTL, one_at_a_time, over, promptly, soon};
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, one_at_a_time, over, promptly, soon};
 use tokio::time::interval;
 
 /// Allowed growth, because an allocator keeps some free memory. If the client had no limits, each attack would soon use more.
@@ -45,26 +45,31 @@ async fn hostile_node_does_not_harm_a_holder() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reply_with_many_parts_closes_the_connection() {
-    assert_closes_connection(&[Attack::ManyParts], LONG_TTL).await;
+    assert_closes_connection(&[Attack::ManyParts], Some(LONG_TTL)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endless_notifications_close_the_connection() {
-    assert_closes_connection(&[Attack::Notifications], LONG_TTL).await;
+    assert_closes_connection(&[Attack::Notifications], Some(LONG_TTL)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn incomplete_message_closes_the_connection() {
-    assert_closes_connection(&[Attack::SlowReply], NODE_TIMEOUT / 2).await;
+    assert_closes_connection(&[Attack::SlowReply], None).await;
 }
 
-/// An idle client closes three connections to a node under attack, and needs little memory.
-async fn assert_closes_connection(attack: &'static [Attack], node_timeout: Duration) {
+/// An idle client closes three connections to a node under attack, and needs little memory. With a long
+/// `node_timeout`, silence cannot be the reason.
+async fn assert_closes_connection(attack: &'static [Attack], node_timeout: Option<Duration>) {
     let _turn = one_at_a_time().await;
     let (cluster, hostile) = (Cluster::start(2).await, HostileServer::start(attack, seed()).await);
     let nodes = [cluster.addresses(), vec![hostile.address()]].concat();
     let memory = memory_kib("VmRSS:");
-    let _client = over(nodes).node_timeout(node_timeout).connect().await.expect("two nodes are there");
+    let builder = match node_timeout {
+        Some(timeout) => over(nodes).node_timeout(timeout),
+        None => over(nodes),
+    };
+    let _client = builder.connect().await.expect("two nodes are there");
     soon(PROMPT * 2, hostile.ended_attacks(3)).await;
     assert_flat(memory);
 }

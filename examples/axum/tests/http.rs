@@ -291,8 +291,6 @@ fn command() -> Command {
     let variables = ["NODES", "NAMESPACE", "HOLDER", "TTL", "ACQUIRE_TIMEOUT"];
     variables.iter().for_each(|variable| _ = command.env_remove(format!("REDLOCK_{variable}")));
     command.env_remove("LISTEN_ON").env_remove("DRAIN_MS");
-    // On a busy machine, the servers answer late.
-    command.env("REDLOCK_NODE_TIMEOUT", "2s").env("REDLOCK_CONNECT_TIMEOUT", "10s");
     command
 }
 

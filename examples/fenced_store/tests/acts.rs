@@ -90,8 +90,6 @@ fn fenced_store(servers: &Servers) -> Command {
     for variable in ["REDLOCK_NAMESPACE", "REDLOCK_HOLDER", "REDLOCK_TTL", "REDLOCK_ACQUIRE_TIMEOUT"] {
         command.env_remove(variable);
     }
-    // On a busy machine, the servers answer late.
-    command.env("REDLOCK_NODE_TIMEOUT", "500ms").env("REDLOCK_CONNECT_TIMEOUT", "10s");
     command.env("REDLOCK_NODES", servers.nodes());
     command
 }

@@ -19,8 +19,6 @@ fn transfers_lose_no_money_while_processes_and_servers_die() {
     let directory = Directory::new();
     let mut command = Command::new(env!("CARGO_BIN_EXE_transfers"));
     command.arg(sized("8", "600")).env("REDLOCK_NODES", servers.nodes()).env("TMPDIR", directory.path());
-    // On a busy machine, the servers answer late.
-    command.env("REDLOCK_NODE_TIMEOUT", "500ms").env("REDLOCK_CONNECT_TIMEOUT", "10s");
     let mut transfers = command.stdout(Stdio::piped()).spawn().expect("the example runs");
     for server in (0..3).cycle() {
         sleep(BETWEEN_FAULTS);

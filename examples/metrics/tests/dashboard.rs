@@ -40,8 +40,6 @@ async fn dashboard_and_alerts_show_a_bad_day() {
     let example = Program::start("/metrics", |address| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_redlock-example-metrics"));
         command.env("LISTEN_ON", address).env("REDLOCK_NODES", &nodes).env("REDLOCK_ACQUIRE_TIMEOUT", "2s");
-        // On a busy machine, the servers answer late.
-        command.env("REDLOCK_NODE_TIMEOUT", "1s").env("REDLOCK_CONNECT_TIMEOUT", "10s");
         command
     });
     let folder = directory.path();

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use futures::future::join_all;
-use harness::{CONNECT_TIMEOUT, LONG_TTL, NODE_TIMEOUT, SILENT, Server, promptly, renewed, until};
+use harness::{LONG_TTL, SILENT, Server, promptly, renewed, until};
 use redlock_quorum::{
     LeaderChange, LockHandle, NodeConfig, Nodes, Redlock, RedlockBuilder, ReleaseError, Renewal,
 };
@@ -17,26 +17,19 @@ async fn connect(server: &Server) -> Redlock {
     over([server.address()]).connect().await.expect("the server is up")
 }
 
-/// On a busy machine, servers answer later than the defaults allow.
+/// Unlike `harness::over`, this changes no setting.
 fn over(addresses: impl IntoIterator<Item = String>) -> RedlockBuilder {
     let nodes: Vec<String> = addresses.into_iter().collect();
-    Redlock::builder().nodes(nodes).node_timeout(NODE_TIMEOUT).connect_timeout(CONNECT_TIMEOUT)
+    Redlock::builder().nodes(nodes)
 }
 
-/// Connects with the default timeouts, which can be too short for a busy machine.
-async fn connects(nodes: impl Into<Nodes> + Clone) {
-    until("a connection", async || Redlock::connect(nodes.clone()).await.is_ok()).await;
+async fn connects(nodes: impl Into<Nodes>) {
+    promptly(Redlock::connect(nodes)).await.expect("the server is up");
 }
 
 /// Returns why no client can connect.
-async fn refused(nodes: impl Into<Nodes> + Clone) -> String {
-    let mut reason = String::new();
-    until("an answer of the server", async || {
-        reason = Redlock::connect(nodes.clone()).await.expect_err("refused").to_string();
-        !reason.contains("timed out")
-    })
-    .await;
-    reason
+async fn refused(nodes: impl Into<Nodes>) -> String {
+    promptly(Redlock::connect(nodes)).await.expect_err("refused").to_string()
 }
 
 #[tokio::test]

@@ -99,6 +99,7 @@ async fn shutdown_returns_after_pending_releases_are_done() {
     let server = &cluster.servers[0];
     let proxy = Proxy::before(server.port()).await;
     for story in ["dropped attempts", "dropped guards", "refused together"] {
+        // `shutdown` waits this long for the last replies.
         let nodes = over([proxy.address()]).node_timeout(PROMPT);
         let redlock = nodes.connect().await.expect("a node");
         let mutexes = (0..40).map(|number| redlock.mutex(format!("job-{number}")).ttl(LONG_TTL));

@@ -228,7 +228,7 @@ async fn server_that_is_listed_twice_is_reported() {
         [&["run", "a", "--", "true"][..], &["once", "a", "--slot", "1", "--", "true"], &["status"]]
     {
         let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));
-        command.args(arguments).env("REDLOCK_NODES", &nodes).env("REDLOCK_NODE_TIMEOUT", "2s");
+        command.args(arguments).env("REDLOCK_NODES", &nodes);
         let ended = on_thread(move || command.output()).await;
         let ended = ended.expect("started");
         let text = String::from_utf8([ended.stdout, ended.stderr].concat()).expect("UTF-8");

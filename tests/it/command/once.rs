@@ -79,7 +79,7 @@ async fn one_of_twenty_processes_runs_each_slot() {
             command
                 .args(["once", "report", "--every", "5m", "--", "sh", "-c", "echo ran >> \"$0\""])
                 .arg(&log);
-            command.env("REDLOCK_NODES", cluster.addresses().join(",")).env("REDLOCK_NODE_TIMEOUT", "2s");
+            command.env("REDLOCK_NODES", cluster.addresses().join(","));
             command.envs(clock.surroundings().variables).spawn().expect("started")
         };
         all_succeed((0..10).flat_map(|_| [process(&right), process(&late)]).collect()).await;

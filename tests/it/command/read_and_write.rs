@@ -5,7 +5,7 @@ use harness::{Cluster, promptly, until};
 fn command(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
     command.args(arguments.split(' ')).kill_on_drop(true);
-    command.env("REDLOCK_NODES", cluster.servers[0].address()).env("REDLOCK_NODE_TIMEOUT", "2s");
+    command.env("REDLOCK_NODES", cluster.servers[0].address());
     command
 }
 

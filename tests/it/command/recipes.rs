@@ -55,7 +55,7 @@ impl Machine<'_> {
         let mut shell = Command::new("sh");
         shell.args(["-c", recipe]).current_dir(folder).env("PATH", path);
         // On a busy machine, the servers answer late.
-        shell.env("REDLOCK_NODES", self.0.addresses().join(",")).env("REDLOCK_NODE_TIMEOUT", "2s");
+        shell.env("REDLOCK_NODES", self.0.addresses().join(","));
         shell.spawn().expect("started")
     }
 

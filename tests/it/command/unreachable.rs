@@ -17,7 +17,7 @@ type Holder = fn(&Redlock) -> AnyLock;
 /// The server dies while the command waits behind `holder`. Returns the exit code and the output.
 async fn outage_behind(holder: Holder, ttl: Duration, options: &str) -> (Option<i32>, String) {
     let mut cluster = Cluster::start(1).await;
-    let client = cluster.builder().ttl(ttl).node_timeout(ttl / 10).connect().await.expect("a node");
+    let client = cluster.builder().ttl(ttl).connect().await.expect("a node");
     let _guard = holder(&client).acquire().await.expect("free");
     let mut command = redlock(&cluster);
     command.args(["run", "a", "--wait", "12s", "-E", "7", "--if-unreachable", "run"]);

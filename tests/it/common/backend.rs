@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{
-    CONNECT_TIMEOUT, Cluster, LONG_TTL, NODE_TIMEOUT, PROMPT, SHORT_TTL, Server, over, soon, until,
-};
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, Server, over, soon, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{Guard, Mutex, Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep};
@@ -143,14 +141,11 @@ impl Nodes {
         }
     }
 
-    /// Default settings on both back ends, except for the timeouts on Redis, which would be too short for a busy machine.
+    /// Default settings on both back ends.
     pub(crate) fn default_builder(&self) -> RedlockBuilder {
         match self {
             Nodes::Memory { nodes, .. } => nodes.builder(),
-            Nodes::Redis(cluster) => Redlock::builder()
-                .nodes(cluster.addresses())
-                .node_timeout(NODE_TIMEOUT)
-                .connect_timeout(CONNECT_TIMEOUT),
+            Nodes::Redis(cluster) => Redlock::builder().nodes(cluster.addresses()),
         }
     }
 

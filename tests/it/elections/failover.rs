@@ -68,8 +68,10 @@ async fn fifty_candidates_have_one_leader_at_a_time() {
     const CANDIDATES: usize = 50;
     const HAND_OVERS: u32 = 100;
     let _turn = one_at_a_time().await;
-    let (cluster, redlock) = started(3).await;
-    let clients = join_all((0..CANDIDATES).map(|_| connected(cluster.builder()))).await;
+    let cluster = Cluster::start(3).await;
+    // No lease expires here, and a short one would shorten the wait for a quorum.
+    let redlock = cluster.redlock().await;
+    let clients = join_all((0..CANDIDATES).map(|_| cluster.redlock())).await;
     let chronicle = Chronicle::default();
     let elections = Arc::new(AtomicU32::new(0));
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -307,13 +309,14 @@ async fn isolated_leader_steps_down_before_the_next_is_elected() {
     let cluster = Cluster::start(3).await;
     let proxies = proxies_before(&cluster).await;
     // All clients use the addresses of the proxies, because clients must agree on the addresses of the nodes.
-    let client = async || connected(over(proxies.iter().map(Proxy::address))).await;
-    let ours = client().await;
+    let builder = over(proxies.iter().map(Proxy::address));
+    // With the default timeout, the leader would replace its silent connections in time, and not be isolated.
+    let ours = connected(builder.clone().node_timeout(LEASE / 4)).await;
     let leadership = elected(&candidate(&ours, "a")).await;
     sleep(ms(300)).await;
     // Existing connections to a majority are held back. The connections of new clients work.
     proxies[..2].iter().for_each(Proxy::strand);
-    let theirs = client().await;
+    let theirs = connected(builder).await;
     let next = in_the_end(&candidate(&theirs, "b")).await;
     assert!(!leadership.is_leader(), "there are two leaders");
     promptly(leadership.lost()).await;

@@ -127,7 +127,7 @@ async fn follower_does_not_join_the_wait_list() {
 async fn leader_is_found_as_soon_as_campaign_returns() {
     let cluster = Cluster::start(1).await;
     let proxy = Proxy::before(cluster.servers[0].port()).await;
-    let ours = over([proxy.address()]).node_timeout(ms(20_000)).connect().await.expect("the node runs");
+    let ours = over([proxy.address()]).connect().await.expect("the node runs");
     let theirs = cluster.redlock().await;
     proxy.delay([Direction::ToServer], ms(100));
     let leadership = promptly(ours.election("job").campaign()).await.expect("elected");

@@ -16,7 +16,7 @@ const LOCKS: usize = 1_000;
 /// Short, because a restarted node cannot vote until one ttl has passed.
 const TTL: Duration = SHORT_TTL;
 
-/// The number of simultaneous calls. A busy node could not answer a thousand calls within the node timeout.
+/// The number of simultaneous calls. A busy node could not answer a thousand calls within one round.
 const AT_ONCE: usize = 50;
 
 async fn client(cluster: &Cluster) -> Redlock {

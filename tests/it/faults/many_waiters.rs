@@ -48,7 +48,6 @@ async fn waiters_under_random_faults_acquire_within_their_timeout() {
     let connect = async |client| {
         let builder = over(deployment.addresses(client))
             .restart_protection(RestartProtection::Strict)
-            .node_timeout(TTL / 2)
             .ttl(TTL)
             .max_ttl(TTL);
         promptly(builder.connect()).await.expect("a majority is reachable")

@@ -410,7 +410,7 @@ async fn extension_with_a_missing_script_is_not_resent_after_release() {
     let server = &cluster.servers[0];
     let proxy = Proxy::before(server.port()).await;
     let hour = Duration::from_secs(3_600);
-    let builder = harness::over([proxy.address()]).ttl(hour).max_ttl(hour).node_timeout(PROMPT);
+    let builder = harness::over([proxy.address()]).ttl(hour).max_ttl(hour);
     let redlock = promptly(builder.connect()).await.expect("all nodes are reachable");
     let mutex = redlock.mutex("job").hold_at_least(LONG_TTL);
     let guard = promptly(mutex.acquire()).await.expect("free");

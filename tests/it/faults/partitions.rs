@@ -13,7 +13,7 @@ use harness::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::Partition;
-use redlock_quorum::{AcquireError, Redlock, ReleaseError, Renewal};
+use redlock_quorum::{AcquireError, Redlock, RedlockBuilder, ReleaseError, Renewal};
 use tokio::time::{Instant, sleep};
 
 use crate::common::backend::{Backend, Nodes, on_both};
@@ -115,11 +115,25 @@ async fn grant_with_a_lost_reply_is_rolled_back(backend: Backend) {
     nodes.assert_nothing_left().await;
 }
 
-/// The client rolls back on new connections, long before its first commands arrive on the old ones.
+/// With a `node_timeout`, the attempt fails before any connection is replaced. So each old one has the roll-back.
 #[tokio::test]
 async fn late_set_after_a_roll_back_is_removed() {
+    assert_late_sets_leave(0, |builder| builder.node_timeout(secs(1))).await;
+}
+
+/// By default, the first connection is replaced while the attempt can still win. It must not get a release, which
+/// could later delete a key that the holder has restored.
+#[tokio::test]
+async fn late_set_of_an_undecided_attempt_blocks_no_quorum() {
+    assert_late_sets_leave(1, |builder| builder).await;
+}
+
+/// The client rolls back on new connections, long before its first commands arrive on the old ones.
+async fn assert_late_sets_leave(max_keys: usize, settings: fn(RedlockBuilder) -> RedlockBuilder) {
     let cluster = Cluster::start(3).await;
-    let (proxies, ours, theirs) = two_over(&cluster).await;
+    let proxies = proxies_before(&cluster).await;
+    let ours = connected(settings(over(proxies.iter().map(Proxy::address)))).await;
+    let theirs = cluster.redlock().await;
     proxies.iter().for_each(Proxy::strand);
     let tried = promptly(ours.mutex("job").ttl(LONG_TTL).try_acquire()).await;
     assert!(matches!(tried, Err(AcquireError::NoQuorum(_))), "{tried:?}");
@@ -132,7 +146,7 @@ async fn late_set_after_a_roll_back_is_removed() {
     let before = sets().await;
     proxies.iter().for_each(Proxy::deliver_stranded);
     until("the late SETs", async || sets().await.iter().zip(&before).all(|(now, before)| now > before)).await;
-    until("no key is left", async || cluster.ours().await.is_empty()).await;
+    until("the roll-backs", async || cluster.ours().await.len() <= max_keys).await;
     let others = acquired(theirs.mutex("job")).await;
     released(others).await.expect("the lock was held");
 }

@@ -143,8 +143,7 @@ async fn refused_release_is_repeated_under_load() {
 #[tokio::test]
 async fn refused_release_is_repeated_after_the_client_is_dropped() {
     let cluster = Cluster::start(1).await;
-    let builder = as_default_user(&cluster).node_timeout(Duration::from_millis(500));
-    let redlock = builder.connect().await.expect("all nodes are reachable");
+    let redlock = as_default_user(&cluster).connect().await.expect("all nodes are reachable");
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
     type_into(&cluster.servers, &["ACL SETUSER default -eval -evalsha", "ACL LOG RESET"]).await;
     let _ = guard.release().await;

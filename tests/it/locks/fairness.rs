@@ -93,8 +93,7 @@ async fn waiter_that_finds_a_minority_free_does_not_spin() {
 async fn clients_in_a_tight_loop_starve_no_distant_waiter() {
     let cluster = Cluster::start(1).await;
     let proxy = Proxy::before(cluster.servers[0].port()).await;
-    let distant =
-        over([proxy.address()]).node_timeout(Duration::from_secs(2)).connect().await.expect("reachable");
+    let distant = over([proxy.address()]).connect().await.expect("reachable");
     proxy.delay(Direction::BOTH, Duration::from_millis(40));
     // Clients, callers of each, and how long they hold the lock and pause, in milliseconds.
     for (clients, callers, hold, pause) in [(1, 1, 100, 0), (1, 1, 300, 10), (1, 4, 100, 0), (2, 1, 100, 0)] {
@@ -129,8 +128,7 @@ async fn busy_clients_of_a_semaphore_starve_no_distant_waiter() {
     const PERMITS: usize = 4;
     let cluster = Cluster::start(1).await;
     let proxy = Proxy::before(cluster.servers[0].port()).await;
-    let distant =
-        over([proxy.address()]).node_timeout(Duration::from_secs(2)).connect().await.expect("reachable");
+    let distant = over([proxy.address()]).connect().await.expect("reachable");
     proxy.delay(Direction::BOTH, Duration::from_millis(60));
     let mut busy = JoinSet::new();
     for _ in 0..2 {

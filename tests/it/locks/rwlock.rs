@@ -359,8 +359,7 @@ async fn failed_try_of_a_writer_denies_no_later_reader() {
 #[tokio::test]
 async fn thousand_readers_hold_one_lock() {
     let cluster = Cluster::start(1).await;
-    let builder = cluster.builder().node_timeout(LONG_TTL / 10);
-    let lock = builder.connect().await.expect("reachable").rwlock("a");
+    let lock = cluster.redlock().await.rwlock("a");
     let readers = try_join_all((0..1_000).map(|_| lock.read().acquire())).await.expect("free");
     assert_eq!(cluster.servers[0].type_in::<usize>("ZCARD redlock#readers:a").await, 1_000);
     try_join_all(readers.iter().map(|reader| reader.extend(LONG_TTL))).await.expect("held");

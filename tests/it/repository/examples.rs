@@ -43,7 +43,7 @@ impl Replica {
         let mut command = Command::new(std::env::current_exe().expect("the path of this test"));
         command.args(["--exact", "repository::examples::helper_replica", "--ignored", "--nocapture"]);
         command.env("REDLOCK_NODES", cluster.addresses().join(",")).env("LISTEN", "127.0.0.1:0");
-        command.env("REDLOCK_TTL", &ttl).env("REDLOCK_MAX_TTL", &ttl).env("REDLOCK_NODE_TIMEOUT", "1s");
+        command.env("REDLOCK_TTL", &ttl).env("REDLOCK_MAX_TTL", &ttl);
         let mut process = Process::run(command.stdout(Stdio::piped()));
         let output = BufReader::new(process.take_stdout()).lines();
         let (sender, lines) = mpsc::unbounded_channel();

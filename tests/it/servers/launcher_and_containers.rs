@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::repository::tidy::read;
 use harness::process::{Directory, Process, free_port, spawn_watchdog};
-use harness::{CONNECT_TIMEOUT, LONG_TTL, NODE_TIMEOUT, SHORT_TTL, promptly, until};
+use harness::{LONG_TTL, SHORT_TTL, promptly, until};
 use redlock_quorum::{AcquireError, NodeConfig, Redlock, RedlockBuilder, RestartProtection};
 
 /// Servers that the launcher has started. They end with the test, even if its process is killed.
@@ -68,8 +68,7 @@ fn launcher() -> &'static Path {
 
 fn builder(nodes: &[String]) -> RedlockBuilder {
     // A node that cannot vote would stay so for longer than the time limits of the tests.
-    let builder = Redlock::builder().nodes(nodes.to_vec()).ttl(LONG_TTL).max_ttl(LONG_TTL);
-    builder.node_timeout(NODE_TIMEOUT).connect_timeout(CONNECT_TIMEOUT)
+    Redlock::builder().nodes(nodes.to_vec()).ttl(LONG_TTL).max_ttl(LONG_TTL)
 }
 
 async fn client(nodes: &[String]) -> Redlock {

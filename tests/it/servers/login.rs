@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use harness::sentinels::{MASTER, Sentinel};
-use harness::{CONNECT_TIMEOUT, Cluster, PROMPT, Server, over, promptly, until};
+use harness::{Cluster, PROMPT, Server, over, promptly, until};
 use redlock_quorum::{NodeConfig, Redlock, RedlockBuilder};
 use tokio::time::sleep;
 
@@ -35,6 +35,7 @@ async fn survives_a_reconnect(redlock: &Redlock, server: &Server) {
 
 #[tokio::test]
 async fn slow_callback_is_called_once_per_attempt_in_a_cluster() {
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
     let server = only_master("CLUSTER", &[]).await;
     let calls = Arc::new(AtomicU32::new(0));
     let counter = calls.clone();
@@ -46,7 +47,9 @@ async fn slow_callback_is_called_once_per_attempt_in_a_cluster() {
             login("secret")
         }
     });
-    promptly(over([node]).connect()).await.expect("the callback is fast enough");
+    promptly(over([node]).connect_timeout(CONNECT_TIMEOUT).connect())
+        .await
+        .expect("the callback is fast enough");
     assert_eq!(calls.load(Ordering::Relaxed), 1);
 }
 

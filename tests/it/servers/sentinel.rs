@@ -7,7 +7,7 @@ use futures::future::join;
 use harness::pausable::PausableClient;
 use harness::proxy::Proxy;
 use harness::sentinels::{DividedNetwork, MASTER, Watched, address};
-use harness::{Cluster, NODE_TIMEOUT, PROMPT, over, promptly, soon, until, until_within};
+use harness::{Cluster, PROMPT, over, promptly, soon, until, until_within};
 use redlock_quorum::{AcquireError, ConnectError, FencingToken, Redlock, RedlockBuilder, RestartProtection};
 
 use crate::common::busy_locks::{Busy, PLAIN};
@@ -141,12 +141,16 @@ async fn client_paused_during_a_failover_cannot_use_the_former_master() {
 
 /// Pauses a client for longer than a confirmation of its master lasts, as a serverless platform does between two calls.
 pub(crate) async fn thawed_client_needs_one_call(builder: RedlockBuilder) {
-    let client = PausableClient::connect(builder).await;
-    until("all nodes can vote", async || client.diagnose().await.nodes().iter().all(|node| node.can_vote()))
+    // The tasks of the client may continue at once. Or they need longer to reconnect than a round lasts: a call
+    // waits for that up to the `connect_timeout`.
+    let patient = builder.clone().connect_timeout(Duration::from_secs(5));
+    for (builder, delay) in [(builder, Duration::ZERO), (patient, Duration::from_secs(2))] {
+        let client = PausableClient::connect(builder).await;
+        until("all nodes can vote", async || {
+            client.diagnose().await.nodes().iter().all(|node| node.can_vote())
+        })
         .await;
-    drop(soon(FAILOVER, client.fenced_mutex("fenced").acquire()).await.expect("free"));
-    // The tasks of the client may continue at once. Or they need longer to reconnect than a round lasts.
-    for delay in [Duration::ZERO, 2 * NODE_TIMEOUT] {
+        drop(soon(FAILOVER, client.fenced_mutex("fenced").acquire()).await.expect("free"));
         client.pause().await;
         tokio::time::sleep(SETTLED).await;
         let (plain, fenced, state, ()) = tokio::join!(
@@ -345,7 +349,6 @@ async fn status_with_separate_groups_of_sentinels_fails() {
     let status = async |address: String| {
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
         command.arg("status").env("REDLOCK_NODES", address);
-        command.env("REDLOCK_NODE_TIMEOUT", "1s").env("REDLOCK_CONNECT_TIMEOUT", "5s");
         let output = promptly(command.output()).await.expect("started");
         (output.status.code(), String::from_utf8(output.stdout).expect("UTF-8"))
     };

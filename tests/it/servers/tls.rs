@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::servers::connecting::{at_distance, gets_a_lock, patient};
+use crate::servers::connecting::{at_distance, gets_a_lock};
 use futures::future::join_all;
 use harness::process::free_port;
 use harness::proxy::Direction;
@@ -202,9 +202,9 @@ async fn distant_server_with_tls_grants_a_lock() {
     let cluster = cluster(1, &authority, &HERE, &NOT_ASKING).await;
     let proxy = at_distance(cluster.servers[0].port(), Duration::from_millis(600)).await;
     let node = NodeConfig::new(format!("rediss://{}", proxy.address())).ca_certificate(authority.pem());
-    gets_a_lock(patient(node.clone())).await;
+    gets_a_lock(over([node.clone()])).await;
     proxy.hold(Direction::BOTH);
-    refused_because(patient(node), "timed out in the TLS handshake").await;
+    refused_because(over([node]), "timed out in the TLS handshake").await;
 }
 
 #[tokio::test]

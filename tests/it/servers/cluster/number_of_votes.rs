@@ -130,7 +130,6 @@ async fn read_only_client_stores_nothing() {
             .env("REDLOCK_NODES", &address)
             .env("REDLOCK_MAX_TTL", "4s")
             .env("REDLOCK_TTL", "4s");
-        command.env("REDLOCK_NODE_TIMEOUT", "1s").env("REDLOCK_CONNECT_TIMEOUT", "5s");
         let output = promptly(command.output()).await.expect("started");
         assert!(output.status.success(), "{output:?}");
     }
