@@ -44,7 +44,7 @@ fn ignored_loss_is_found_and_run_passes() {
 
 /// `run` does not help here: the write is already in flight. It takes only 0.5 % of the hold.
 #[test]
-fn unchecked_token_is_found_and_fencing_passes() {
+fn heavy_unchecked_token_is_found_and_fencing_passes() {
     find_and_fix("a deposit is lost", |simulation, is_fixed| {
         let (balance, confirmed) = (FencedStore::new(0), Rc::new(Cell::new(0)));
         let (store, count) = (balance.clone(), confirmed.clone());

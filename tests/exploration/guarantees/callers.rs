@@ -41,13 +41,13 @@ fn callers_that_give_up_delay_no_other_caller() {
 
 /// Guarantee: Order of waiters
 #[test]
-fn each_share_recovers_after_a_slow_job() {
+fn heavy_each_share_recovers_after_a_slow_job() {
     explore(Trouble::SlowJob);
 }
 
 /// Guarantee: Sleeping callers
 #[test]
-fn unpolled_calls_delay_other_callers_only_for_their_bound() {
+fn heavy_unpolled_calls_delay_other_callers_only_for_their_bound() {
     explore(Trouble::Pauses);
 }
 

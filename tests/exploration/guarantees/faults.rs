@@ -45,14 +45,14 @@ fn default_faults_break_no_guarantee() {
 
 /// Guarantee: Restart protection
 #[test]
-fn faults_of_all_nodes_cause_only_documented_exceptions() {
+fn heavy_faults_of_all_nodes_cause_only_documented_exceptions() {
     explore(4, RestartProtection::Standard, restarts);
 }
 
 /// Guarantee: Restart protection
 /// Guarantee: Detected data loss
 #[test]
-fn faults_of_all_nodes_give_strict_clients_one_holder() {
+fn heavy_faults_of_all_nodes_give_strict_clients_one_holder() {
     explore(4, RestartProtection::Strict, restarts);
 }
 
@@ -85,7 +85,7 @@ fn restart_of_the_only_node_leaves_time_to_stop() {
 
 /// Guarantee: Slow quorum
 #[test]
-fn slow_quorum_breaks_no_guarantee() {
+fn heavy_slow_quorum_breaks_no_guarantee() {
     for nodes in [1, 3] {
         // The same seeds would give each slowness the same kinds and faults.
         for (slowness, offset) in

@@ -54,7 +54,7 @@ const RECOVERED: Duration = secs(53);
 /// Guarantee: Complete roll-back
 /// Guarantee: Limited wait
 #[test]
-fn faults_give_strict_clients_readers_or_one_writer() {
+fn heavy_faults_give_strict_clients_readers_or_one_writer() {
     let kinds = [
         &FaultKind::WITHIN_PROMISE[..],
         &[FaultKind::Pause, FaultKind::Crash],

@@ -22,7 +22,7 @@ pub(super) const SLOWNESS: [Slowness; 4] = [
 
 /// Guarantee: Slow quorum
 #[test]
-fn slow_quorum_fails_no_call_and_loses_no_lock() {
+fn heavy_slow_quorum_fails_no_call_and_loses_no_lock() {
     for (nodes, slowness) in [1, 3].into_iter().flat_map(|nodes| SLOWNESS.map(|slowness| (nodes, slowness))) {
         for (kind, seed) in KINDS.into_iter().flat_map(|kind| seeds(1).map(move |seed| (kind, seed))) {
             let mut simulation = Simulation::new(nodes, seed);

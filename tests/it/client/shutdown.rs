@@ -126,7 +126,7 @@ async fn shutdown_returns_after_pending_releases_are_done() {
 /// This race needs many rounds. The test fails if `acquire` does not check for a shutdown at its end, or if `shutdown` does not
 /// wait for the rejected callers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acquire_during_shutdown_returns_no_valid_guard() {
+async fn heavy_acquire_during_shutdown_returns_no_valid_guard() {
     for round in 0..10_000 {
         let nodes = MemoryNodes::new(3);
         // `shutdown` waits this long for a thread that a busy machine does not run.

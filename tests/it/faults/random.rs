@@ -78,7 +78,7 @@ async fn count_under(plan: FaultPlan, seed: u64) -> (Counter, MemoryNodes, Fault
 
 /// Guarantee: One holder
 #[test]
-fn random_faults_without_data_loss_allow_one_holder() {
+fn heavy_random_faults_without_data_loss_allow_one_holder() {
     let mut lost = 0;
     let seeds = seeds(sized(60, 2_000));
     for seed in seeds.clone() {
@@ -108,7 +108,7 @@ fn random_faults_without_data_loss_allow_one_holder() {
 }
 
 #[test]
-fn random_faults_with_data_loss_allow_two_holders() {
+fn heavy_random_faults_with_data_loss_allow_two_holders() {
     let mut overlaps = 0;
     let mut increments_lost = 0;
     for seed in 0..50 {

@@ -286,7 +286,7 @@ async fn jobs_with_colons_in_their_names_have_their_own_slots() {
 /// it fails.
 /// Guarantee: One run of a job
 #[test]
-fn slot_is_never_done_twice_under_random_faults() {
+fn heavy_slot_is_never_done_twice_under_random_faults() {
     for seed in 0..sized(40, 2_000) {
         println!("seed {seed}");
         in_paused_time(async {

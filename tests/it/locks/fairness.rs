@@ -264,7 +264,7 @@ async fn callers_of_one_client_acquire_in_order() {
 /// 50 callers in five clients share three permits. The waits are similar, and the permits are rarely unused.
 /// Guarantee: Limited number
 #[test]
-fn callers_of_several_clients_wait_for_similar_times() {
+fn heavy_callers_of_several_clients_wait_for_similar_times() {
     const PERMITS: u32 = 3;
     const JOB: Duration = ms(100);
     const LENGTH: Duration = Duration::from_secs(10);

@@ -165,7 +165,7 @@ impl Holders {
 
 /// Guarantee: Sets without deadlocks
 #[test]
-fn random_sets_under_faults_have_one_holder_and_no_deadlock() {
+fn heavy_random_sets_under_faults_have_one_holder_and_no_deadlock() {
     for seed in seeds(sized(15, 1_000)) {
         println!("{ONE_SEED}={seed}");
         in_paused_time(async {
@@ -199,7 +199,7 @@ fn random_sets_under_faults_have_one_holder_and_no_deadlock() {
 }
 
 #[test]
-fn one_of_several_competing_tries_succeeds() {
+fn heavy_one_of_several_competing_tries_succeeds() {
     let mut refused = 0;
     for seed in seeds(sized(300, 10_000)) {
         in_paused_time(async {

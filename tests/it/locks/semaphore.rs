@@ -267,7 +267,7 @@ fn most_holders_under_faults(seed: u64, permits: &[usize]) -> usize {
 
 /// Guarantee: Limited number
 #[test]
-fn random_faults_allow_at_most_n_holders() {
+fn heavy_random_faults_allow_at_most_n_holders() {
     let mut reached = 0;
     for seed in seeds(sized(20, 2_000)) {
         println!("{ONE_SEED}={seed}");
@@ -288,7 +288,7 @@ fn client_with_another_number_admits_one_more_holder() {
 
 /// The commands of each client reach some nodes late, so that clients split the votes.
 #[test]
-fn n_clients_that_try_at_once_get_n_permits() {
+fn heavy_n_clients_that_try_at_once_get_n_permits() {
     for seed in seeds(sized(100, 10_000)) {
         in_paused_time(async {
             let nodes = MemoryNodes::seeded(3, seed);
@@ -323,7 +323,7 @@ fn n_clients_that_try_at_once_get_n_permits() {
 
 /// Guarantee: Limited number
 #[test]
-fn burst_of_tries_gets_all_permits() {
+fn heavy_burst_of_tries_gets_all_permits() {
     const PERMITS: usize = 256;
     for (seed, clients) in seeds(sized(3, 30)).zip([4, 32, PERMITS].into_iter().cycle()) {
         in_paused_time(async {

@@ -165,7 +165,7 @@ async fn work_under_faults(seed: u64, protection: RestartProtection) -> (usize, 
 
 /// Guarantee: One holder
 #[test]
-fn nodes_like_production_never_have_two_holders_under_random_restarts() {
+fn heavy_nodes_like_production_never_have_two_holders_under_random_restarts() {
     let run = |seed, protection| in_paused_time(work_under_faults(seed, protection));
     let seeds = 0..sized(20, 2_000);
     let mut locks = 0;

@@ -23,7 +23,7 @@ fn deployments_under_load_survive_each_event() {
 /// That version gives a released lock to all waiters that are still subscribed to the former master.
 #[test]
 #[ignore = "needs minutes, and the history of the repository"]
-fn several_holders_of_21a7e39_are_found() {
+fn extra_heavy_several_holders_of_21a7e39_are_found() {
     let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../versions/build"));
     build.env("CARGO_TARGET_DIR", concat!(env!("CARGO_TARGET_TMPDIR"), "/..")).stderr(Stdio::inherit());
     let built = build.output().expect("bash");

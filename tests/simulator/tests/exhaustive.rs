@@ -161,7 +161,7 @@ fn look(case: &Case, limits: Limits) -> Found {
 
 /// Guarantee: One holder
 #[test]
-fn small_scopes_never_break_a_guarantee() {
+fn heavy_small_scopes_never_break_a_guarantee() {
     let mut met = BTreeSet::new();
     for case in cases() {
         met.extend(look_at_all(&case).pairs.into_keys());
@@ -189,7 +189,7 @@ fn fenced_scopes_never_break_a_guarantee() {
 
 /// Guarantee: One holder
 #[test]
-fn majority_scopes_never_break_a_guarantee() {
+fn heavy_majority_scopes_never_break_a_guarantee() {
     majorities().iter().for_each(|case| _ = look_at_all(case));
 }
 
@@ -248,7 +248,7 @@ fn every_pair() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 #[test]
-fn search_finds_planted_mistakes() {
+fn heavy_search_finds_planted_mistakes() {
     let three = || Small { nodes: 3, timers: false, ..Small::default() };
     let restart = || Small { faults: a_restart(), answers_at_once: true, ..three() };
     let fences = || Small { answers_at_once: true, sort: fenced(&[0, 0], &[]), ..three() };
@@ -290,7 +290,7 @@ fn search_finds_planted_mistakes() {
 
 /// Visits all worlds of a scope separately, with and without planted mistakes.
 #[test]
-fn folded_worlds_continue_alike() {
+fn heavy_folded_worlds_continue_alike() {
     let (one, two) = (Small::default, || Small { nodes: 2, timers: false, ..Small::default() });
     let (at_once, restart) = (
         || Small { answers_at_once: true, ..two() },
@@ -332,7 +332,7 @@ fn look_one_by_one(mutant: Option<Mutant>, small: &Small) {
 
 #[test]
 #[ignore = "takes minutes: tests/run --all"]
-fn more_folded_worlds_continue_alike() {
+fn extra_heavy_more_folded_worlds_continue_alike() {
     let (one, two) = (Small::default, || Small { nodes: 2, timers: false, ..Small::default() });
     let at_once = || Small { answers_at_once: true, ..two() };
     let restart = || Small { faults: a_restart(), timers: false, ..one() };
@@ -354,7 +354,7 @@ fn more_folded_worlds_continue_alike() {
 
 #[test]
 #[ignore = "takes minutes: tests/run --all"]
-fn larger_scopes_never_break_a_guarantee() {
+fn extra_heavy_larger_scopes_never_break_a_guarantee() {
     for case in larger_cases() {
         look_at_all(&case);
     }
