@@ -21,7 +21,8 @@ pub use self::plan::{FaultKind, FaultPlan, Faults};
 pub(crate) use self::processes::refuse_servers_in_a_process;
 #[cfg(feature = "simulation")]
 pub use self::processes::{
-    Coverage, Exploration, Failure, FencedStore, Process, Simulation, Slowness, StaleToken, with_stalls,
+    Coverage, Exploration, Failure, FencedStore, Outages, Process, Simulation, Slowness, StaleToken,
+    with_stalls,
 };
 use crate::api::builder::RedlockBuilder;
 use crate::api::redlock::Redlock;
@@ -57,6 +58,16 @@ use crate::sync::lock;
 ///
 /// With `new` and `seeded`, a restarted node can vote for plain locks immediately, without [restart protection](crate::RestartProtection). So two
 /// clients can hold the same lock. To test failures, use [`like_production`](MemoryNodes::like_production).
+///
+/// | to simulate | call |
+/// |---|---|
+/// | another client holds the lock | [`hold`](Self::hold) |
+/// | an operator deletes the lock, so another client can get it, too | [`lose`](Self::lose) |
+/// | a node is down, hangs, or its replies are lost | [`stop`](Self::stop), [`stall`](Self::stall) or [`drop_replies`](Self::drop_replies), then [`start`](Self::start) |
+/// | a node loses its data | [`restart_empty`](Self::restart_empty) |
+/// | a slow network | [`delay`](Self::delay) |
+/// | a partition between one client and some nodes | [`partition`](Self::partition), then [`reconnect`](Self::reconnect) |
+/// | random faults of a minority of the nodes | [`disturb`](Self::disturb) |
 #[derive(Clone)]
 pub struct MemoryNodes {
     pub(crate) group: Arc<MemoryGroup>,
@@ -141,7 +152,7 @@ impl MemoryNodes {
     }
 
     /// Creates a client with other settings. Unless you set a [holder name](RedlockBuilder::holder), the clients are called `client-1`, `client-2`
-    /// and so on.
+    /// and so on. For code without `async`, finish with `connect_blocking`.
     pub fn builder(&self) -> RedlockBuilder {
         RedlockBuilder::with_backend(self.group.clone()).namespace(&*self.namespace)
     }

@@ -10,6 +10,7 @@ mod calls;
 mod deadlocks;
 mod escapes;
 mod guarantees;
+mod outages;
 mod processes;
 mod reports;
 mod sections;

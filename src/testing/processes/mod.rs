@@ -14,7 +14,9 @@
 //! | `runtime.rs` | a tokio runtime that runs its tasks and advances its clock in separate steps |
 //! | `scheduler.rs` | runs, pauses, crashes and partitions the processes |
 //! | `slow.rs` | slow nodes, and futures that are not polled |
-//! | `injector.rs` | random faults |
+//! | `outages.rs` | outages of all nodes: their length, and what fails in them |
+//! | `injector.rs` | begins and ends random faults and outages |
+//! | `replay.rs` | what determines a history, and the value that replays it |
 //! | `simulation.rs` | one history |
 //! | `exploration.rs` | many histories. Shrinks and replays a failure |
 
@@ -23,7 +25,9 @@ mod escapes;
 mod exploration;
 mod injector;
 mod locks;
+mod outages;
 mod process;
+mod replay;
 mod runtime;
 mod scheduler;
 mod sections;
@@ -34,6 +38,7 @@ mod timeline;
 mod world;
 
 pub use self::exploration::{Coverage, Exploration, Failure};
+pub use self::outages::Outages;
 pub use self::process::Process;
 pub use self::simulation::Simulation;
 pub use self::slow::{Slowness, with_stalls};

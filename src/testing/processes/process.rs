@@ -86,6 +86,7 @@ impl Process {
     }
 
     /// Runs `work`, and fails the history if it overlaps with other work of the same `name`, in any process. This is a check, not a lock.
+    /// Unlike a counter of your own, it knows that a crash runs no destructors.
     ///
     /// Work of a paused or crashed process overlaps only if it *continues* after other work has entered. So it passes if
     /// [`Mutex::run`](crate::Mutex::run) or [`run_until_lost`](crate::Guard::run_until_lost) cancels it. Work that checks
@@ -230,7 +231,7 @@ impl Stay {
             message += &format!("\n  {} {}", state.processes[*pid].name, state.locks.summary(*pid));
         }
         drop(state);
-        world.fail(&message, Some(location));
+        world.overlap(&message, location);
     }
 }
 

@@ -13,6 +13,27 @@ const LATENCY: Duration = Duration::from_millis(10);
 ///
 /// A request takes 10 ms, and arrives late if its process is paused meanwhile. In a simulation, its arrival is a line in the timeline.
 ///
+/// ```
+/// use std::{cell::Cell, rc::Rc, time::Duration};
+/// use redlock_quorum::testing::{Exploration, FencedStore};
+///
+/// Exploration::new(1).run(|simulation| {
+///     let (balance, confirmed) = (FencedStore::new(0), Rc::new(Cell::new(0)));
+///     let (store, count) = (balance.clone(), confirmed.clone());
+///     simulation.start(["alice", "bob", "carol"], async move |process| {
+///         let Ok(guard) = process.redlock().fenced_mutex("account").acquire().await else { return };
+///         let Ok(before) = store.read(guard.fencing_token()).await else { return };
+///         if store.write(guard.fencing_token(), before + 1).await.is_ok() {
+///             count.set(count.get() + 1);
+///         }
+///     });
+///     simulation.run_to_end(Duration::from_secs(300));
+///     assert!(balance.value() >= confirmed.get()); // a write can succeed without being confirmed
+/// });
+/// ```
+///
+/// Use three processes: with two, a late write can store the same value again, and stay hidden.
+///
 /// # Cancel safety
 ///
 /// A sent request is executed even if its future is dropped, but not if its process crashes first.
