@@ -68,7 +68,7 @@ pub(super) struct Forget {
 
 pub(super) struct History {
     nodes: MemoryNodes,
-    settings: Settings,
+    pub(super) settings: Settings,
     pub(super) calls: Vec<Call>,
     pub(super) faults: Vec<Fault>,
     pub(super) forgets: Vec<Forget>,

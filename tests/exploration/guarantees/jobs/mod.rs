@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,18 +24,27 @@ const PROCESSES: [&str; 3] = ["a", "b", "c"];
 /// Its record lives for two periods.
 const PERIOD: Duration = secs(300);
 
+/// Less than the life of a record, but often more than a ttl.
+const SHORT: Duration = secs(30);
+
 /// Guarantee: One run of a job
 #[test]
 fn results_of_frequent_calls_beside_forget_are_true() {
-    const END: Duration = secs(40);
+    const END: Duration = secs(20);
+    fn faults(driver: &mut Driver<'_>) {
+        driver.run_for(END / 4);
+        while driver.now < END {
+            driver.fault(END / 3, Duration::ZERO..END);
+        }
+    }
     let mut seen = BTreeSet::new();
-    for seed in seeds(16) {
+    for seed in seeds(12) {
         let remember = (seed / 4 % 2 == 1).then_some(secs(if seed % 3 == 0 { 5 } else { 600 }));
-        seen.extend(play(seed, remember, END, async |caller| {
+        seen.extend(play(seed, remember, faults, async |caller| {
             let job = caller.job().slot("v1");
             let calls = async {
                 while caller.process.elapsed() < END {
-                    let work = caller.up_to(if caller.one_in(8) { secs(12) } else { ms(200) });
+                    let work = caller.up_to(if caller.one_in(16) { secs(12) } else { ms(200) });
                     let job = job.clone().acquire_timeout(secs(1) + caller.up_to(secs(20)));
                     caller.call(job, caller.one_in(3), work).await;
                     sleep(caller.up_to(ms(500))).await;
@@ -42,7 +52,7 @@ fn results_of_frequent_calls_beside_forget_are_true() {
             };
             let forgets = async {
                 while caller.process.elapsed() < END {
-                    sleep(caller.up_to(secs(15))).await;
+                    sleep(caller.up_to(secs(4))).await;
                     caller.forget(&job).await;
                 }
             };
@@ -55,12 +65,17 @@ fn results_of_frequent_calls_beside_forget_are_true() {
 /// Guarantee: One run of a job
 #[test]
 fn results_of_runs_and_hangs_that_outlast_the_record_are_true() {
+    fn faults(driver: &mut Driver<'_>) {
+        let min = if driver.random.random_ratio(2, 3) { 2 * PERIOD + SHORT } else { Duration::ZERO };
+        driver.fault(SHORT, min..min + SHORT);
+    }
     let mut seen = BTreeSet::new();
     for seed in seeds(12) {
-        seen.extend(play(seed, None, 5 * PERIOD, async |caller| {
-            let periods = [0, 1].map(async |period| {
+        seen.extend(play(seed, None, faults, async |caller| {
+            // Only the shared lock connects two periods.
+            let periods = (0..=u32::from(caller.settings.no_overlap)).map(async |period| {
                 sleep(PERIOD * period + caller.up_to(secs(2))).await;
-                let work = caller.up_to(PERIOD) + if caller.one_in(3) { 2 * PERIOD } else { Duration::ZERO };
+                let work = caller.up_to(SHORT) + if caller.one_in(3) { 2 * PERIOD } else { Duration::ZERO };
                 caller.call(caller.job().every(PERIOD), !caller.one_in(5), work).await;
             });
             join_all(periods).await;
@@ -75,11 +90,11 @@ fn assert_seen(seen: &BTreeSet<&str>, expected: &[&str]) {
     assert!(is_replay || expected.iter().all(|result| seen.contains(result)), "only {seen:?}");
 }
 
-/// Runs one history with faults until `end`, and checks it. Returns the kinds of its results.
+/// Runs one history, and checks it. Returns the kinds of its results.
 fn play(
     seed: u64,
     remember: Option<Duration>,
-    end: Duration,
+    faults: fn(&mut Driver<'_>),
     program: impl AsyncFn(&Caller<'_>) + 'static,
 ) -> BTreeSet<&'static str> {
     let mut random = StdRng::seed_from_u64(seed);
@@ -98,13 +113,8 @@ fn play(
         program(&Caller { process: &process, history: &shared, settings }).await;
     });
     let mut driver = Driver { simulation, history: &history, random, now: Duration::ZERO };
-    while driver.now < end {
-        let calm = driver.up_to(end / 3);
-        driver.run_for(calm);
-        let length = driver.up_to(end / 2);
-        driver.fault(settings.nodes, length);
-    }
-    driver.simulation.run_to_end(20 * end);
+    faults(&mut driver);
+    driver.simulation.run_to_end(20 * PERIOD);
     history.borrow().check()
 }
 
@@ -149,7 +159,11 @@ impl Driver<'_> {
         self.history.borrow_mut().look_at_records(self.now);
     }
 
-    fn fault(&mut self, node_count: usize, length: Duration) {
+    fn fault(&mut self, max_delay: Duration, lengths: Range<Duration>) {
+        let delay = self.up_to(max_delay);
+        self.run_for(delay);
+        let length = lengths.start + self.up_to(lengths.end - lengths.start);
+        let node_count = self.history.borrow().settings.nodes;
         let begin = self.now;
         let nodes = self.simulation.nodes().clone();
         let process = PROCESSES[self.random.random_range(0..PROCESSES.len())];
