@@ -401,3 +401,15 @@ async fn period_that_no_server_can_record_is_refused() {
     let century = job.every(Duration::from_secs(100 * 365 * 86_400));
     assert_eq!(century.run(async |_| ()).await.expect("valid"), Once::Ran(()));
 }
+
+/// The compiler easily fails to prove `Send` for futures with such types.
+#[tokio::test]
+async fn job_with_references_and_a_boxed_error_can_be_spawned() {
+    let job = MemoryNodes::new(1).redlock().once("a").slot("1");
+    let task = tokio::spawn(async move {
+        let text = String::from("sent");
+        let ran = job.run(async |_| Ok::<&str, Box<dyn std::error::Error + Send + Sync>>(&text)).await;
+        matches!(ran, Ok(Once::Ran(Ok("sent"))))
+    });
+    assert!(task.await.expect("no panic"));
+}
