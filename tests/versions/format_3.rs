@@ -33,7 +33,10 @@ impl Machine<'_> {
     fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(self.0);
         command.args(arguments.split(' ')).env("REDLOCK_NODES", self.1).kill_on_drop(true);
-        command.env("REDLOCK_NODE_TIMEOUT", "1s").env("REDLOCK_CONNECT_TIMEOUT", "5s");
+        // The defaults of that version are too short for a busy machine.
+        if self.0.ends_with(format!("redlock-{FIRST}")) {
+            command.env("REDLOCK_NODE_TIMEOUT", "1s").env("REDLOCK_CONNECT_TIMEOUT", "5s");
+        }
         // The masters of a new cluster wait for `max_ttl`. Elsewhere, no step must pass only because a key has expired.
         let ttl = if self.1.starts_with("redis+cluster") { "10s" } else { "300s" };
         command.env("REDLOCK_TTL", ttl).env("REDLOCK_MAX_TTL", ttl);
