@@ -21,8 +21,9 @@ pub(crate) async fn main() {
 pub(crate) async fn serve(input: impl AsyncRead + Unpin, mut output: impl AsyncWrite + Unpin) {
     let mut lines = BufReader::new(input).lines();
     let nodes = lines.next_line().await.expect("UTF-8").expect("the addresses of the servers");
-    // Longer than the test. So a server can only vote for fenced locks if the client understands what the other version has stored.
-    let builder = Redlock::builder().nodes(nodes).max_ttl(Duration::from_secs(300));
+    let max_ttl = lines.next_line().await.expect("UTF-8").expect("the max_ttl");
+    let builder =
+        Redlock::builder().nodes(nodes).max_ttl(Duration::from_secs(max_ttl.parse().expect("seconds")));
     // Only the present version is compiled as a test. Before 0.1.2, the default was too short for a busy machine.
     let builder = if cfg!(test) { builder } else { builder.node_timeout(Duration::from_secs(1)) };
     let redlock = builder.connect().await.expect("the servers answer");

@@ -52,6 +52,11 @@ struct Client {
 impl Client {
     /// `released` is the folder of the programs and a version, or `None` for the present version.
     async fn connect(cluster: &Cluster, released: Option<(&Path, &str)>) -> Self {
+        // Longer than the test. So a server can only vote for fenced locks if the client understands what the other version has stored.
+        Client::with_max_ttl(cluster, released, Duration::from_secs(300)).await
+    }
+
+    async fn with_max_ttl(cluster: &Cluster, released: Option<(&Path, &str)>, max_ttl: Duration) -> Self {
         let (input, output, process): (Box<dyn AsyncWrite + Unpin>, Box<dyn AsyncRead + Unpin>, _) =
             match released {
                 Some((folder, version)) => {
@@ -70,6 +75,7 @@ impl Client {
             };
         let mut client = Client { input, output: BufReader::new(output).lines(), process };
         client.begin(&cluster.addresses().join(",")).await;
+        client.begin(&max_ttl.as_secs().to_string()).await;
         client
     }
 
@@ -401,7 +407,9 @@ async fn released_mutex_waits_for_readers_also_through_a_restart() {
     let folder = build();
     for version in released_versions() {
         let mut cluster = Cluster::start(1).await;
-        let mut writer = Client::connect(&cluster, Some((&folder, version))).await;
+        // Since 0.1.2, a client that has seen the restart waits for its `max_ttl`.
+        let mut writer =
+            Client::with_max_ttl(&cluster, Some((&folder, version)), Duration::from_secs(10)).await;
         let lock = cluster.redlock().await.rwlock("job");
         for restarts in [false, true] {
             let readers = join_all((0..3).map(|_| lock.read().acquire())).await;
