@@ -64,7 +64,7 @@ fn results_of_frequent_calls_beside_forget_are_true() {
 
 /// Guarantee: One run of a job
 #[test]
-fn results_of_runs_and_hangs_that_outlast_the_record_are_true() {
+fn heavy_results_of_runs_and_hangs_that_outlast_the_record_are_true() {
     fn faults(driver: &mut Driver<'_>) {
         let min = if driver.random.random_ratio(2, 3) { 2 * PERIOD + SHORT } else { Duration::ZERO };
         driver.fault(SHORT, min..min + SHORT);
