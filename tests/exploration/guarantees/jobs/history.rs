@@ -185,7 +185,13 @@ impl History {
 
     fn had_record(&self, call: &Call) -> bool {
         let during = call.span.begin..=call.span.end;
+        // At the end of a fault, a node can execute a write and a deletion before anybody looks.
+        let may_hide_it = |forget: &Forget| {
+            let sent = Span::at(forget.sent_at);
+            self.faults.iter().any(|fault| fault.span.overlaps(sent) && fault.span.overlaps(call.span))
+        };
         self.records.get(&call.slot).is_some_and(|times| times.range(during).next().is_some())
+            || self.forgets.iter().any(may_hide_it)
     }
 
     /// Whether another caller may have had a key of one of the locks.
