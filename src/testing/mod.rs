@@ -98,8 +98,8 @@ impl MemoryNodes {
     /// Creates nodes that keep all [guarantees](crate#guarantees), like servers in production. Use them to test what your code does when nodes fail.
     /// As with [`seeded`](MemoryNodes::seeded), the same seed repeats a test.
     ///
-    /// The nodes have been running for long, so the first plain lock needs no wait. But the first fenced lock or election in a namespace needs
-    /// all nodes: acquire one before you stop a node, or call [`bootstrap`](Redlock::bootstrap). The differences from [`new`](MemoryNodes::new):
+    /// The nodes have been running for long, so the first plain lock needs no wait. But the first fenced lock or election in a namespace waits
+    /// for `max_ttl` if a node is down: acquire one before you stop a node, or call [`bootstrap`](Redlock::bootstrap). The differences from [`new`](MemoryNodes::new):
     ///
     /// * A node that was stopped or restarted may have lost a lock. So it cannot vote for new locks until [`max_ttl`](RedlockBuilder::max_ttl) has
     ///   passed, unless the client's [restart protection](crate::RestartProtection) allows it. If too few nodes can vote, clients wait or get

@@ -18,13 +18,13 @@ use crate::protocol::fencing::token::FencingToken;
 ///
 /// Acquiring normally takes one round trip, and sometimes two. The rules are stricter than for a plain mutex:
 ///
-/// * After a restart, `FLUSHALL` or a failover, a node cannot vote until at least [`max_ttl`](crate::RedlockBuilder::max_ttl) after a client of
+/// * After a restart, `FLUSHALL` or a failover, a node cannot vote for new locks until at least [`max_ttl`](crate::RedlockBuilder::max_ttl) after a client of
 ///   fenced locks or elections has noticed it, or until you call [`bootstrap`](crate::Redlock::bootstrap). But by default, if all nodes have lost the
 ///   namespace, a client that has not yet used fenced locks or elections in it treats it as new. A [strict](crate::RestartProtection::Strict) client
 ///   does not.
-/// * By default, the first fenced lock in a namespace waits until all nodes are available, and can vote for plain locks.
+/// * The first fenced lock in a namespace waits until all nodes can vote for plain locks, or else for `max_ttl`.
 /// * All clients of a namespace must use the same node addresses in the same order, and the same `max_ttl`. The nodes refuse other clients:
-///   [`AcquireError::Refused`].
+///   [`AcquireError::Refused`]. A single server may have several direct addresses.
 /// * The Redis user needs the ACL permissions for `INFO`, `TIME`, `HMGET`, `HSET` and `HDEL`.
 ///
 /// A plain and a fenced mutex on the same resource exclude each other. After [`force_release`](FencedMutex::force_release), the next fenced holder
@@ -128,9 +128,8 @@ impl FencedGuard {
 
     /// A number larger than the token of every earlier lock on this resource. It stays the same while the lock is held.
     ///
-    /// Pass it to your store with each read and write. Tokens increase as long as a majority of the nodes keeps its data. If a majority
-    /// loses its data, new tokens start 10 minutes ahead of the clocks of the nodes, so that they are larger than the earlier ones, unless
-    /// these clocks differ or were set back.
+    /// Pass it to your store with each read and write. If too few nodes certainly know the largest token, new ones
+    /// [follow the clocks](crate::FencingAfterDataLoss). They can only go back if a node has lost data, and a clock is wrong.
     #[doc(alias = "token")]
     pub fn fencing_token(&self) -> FencingToken {
         self.token

@@ -3,4 +3,5 @@
 mod failover;
 mod leadership;
 mod observers;
+mod restarts;
 mod step_down;

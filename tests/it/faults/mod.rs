@@ -10,6 +10,7 @@ mod many_waiters;
 mod missing_scripts;
 mod partitions;
 mod pending_releases;
+mod progress;
 mod random;
 mod restart_protection;
 mod slow_nodes;

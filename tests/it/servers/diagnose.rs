@@ -108,10 +108,10 @@ async fn diagnose_warns_of_the_settings_of_other_clients() {
     assert_eq!(warning(&longer).await, None, "no settings are stored yet");
 
     promptly(old.fenced_mutex("job").acquire()).await.expect("free").release().await.expect("held");
-    let stored = format!("other clients use {first}, with a max_ttl of 100s; this client uses {first}");
+    let stored = format!("other clients use {first}, with a max_ttl of 100s");
     assert_eq!(warning(&old).await, None);
-    assert_eq!(warning(&longer).await, Some(format!("{stored}, with a max_ttl of 200s")));
-    assert_eq!(warning(&more).await, Some(format!("{stored}, {second}, with a max_ttl of 100s")));
+    assert_eq!(warning(&longer).await, Some(format!("{stored} instead of 200s; this client uses {first}")));
+    assert_eq!(warning(&more).await, Some(format!("{stored}; this client uses {first}, {second}")));
     assert_eq!(warning(&longer.namespace("other")).await, None);
 
     longer.reconfigure().await.expect("the server answers");

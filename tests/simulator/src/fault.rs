@@ -50,6 +50,8 @@ pub enum Fault {
     Continue(usize),
     /// A client's process ends.
     Die(usize),
+    /// An operator calls `reconfigure` with the settings of this client.
+    Reconfigure(usize),
     /// A node evicts a key that has not expired.
     Evict(NodeIndex),
     /// A running node loses all its data (`FLUSHALL`).
@@ -139,6 +141,8 @@ pub enum FaultClass {
     Pauses,
     /// Clients whose process ends.
     Deaths,
+    /// Calls of `reconfigure`.
+    Reconfigurations,
     /// Eviction.
     Eviction,
     /// FLUSHALL.
@@ -209,6 +213,7 @@ impl fmt::Display for Fault {
             Fault::Pause(client) => write!(f, "c{} is paused", client + 1),
             Fault::Continue(client) => write!(f, "c{} continues", client + 1),
             Fault::Die(client) => write!(f, "c{} dies", client + 1),
+            Fault::Reconfigure(client) => write!(f, "c{} calls reconfigure", client + 1),
             Fault::Evict(node) => write!(f, "n{} evicts the key", node + 1),
             Fault::Flush(node) => write!(f, "n{} is flushed", node + 1),
             Fault::Corrupt(node) => write!(f, "n{} has a wrong fencing token", node + 1),

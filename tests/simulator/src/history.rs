@@ -15,7 +15,7 @@ use super::world::{ClientIndex, Note, Span, Step, World};
 use crate::protocol::event::Notice;
 use crate::protocol::once::{JobEnd, JobState};
 use crate::protocol::quorum::Quorum;
-use crate::protocol::wire::Command;
+use crate::protocol::wire::{Command, Intent};
 
 /// A history that was run.
 #[derive(Clone, Debug)]
@@ -43,6 +43,8 @@ pub struct Reached {
     pub raised: u64,
     /// Commands that let a node vote for fenced locks.
     pub allowed_votes: u64,
+    /// Commands that outvoted the settings of a node.
+    pub outvoted: u64,
     /// Locks won.
     pub won: u64,
     /// Extensions that a holder asked for, and that were confirmed.
@@ -70,6 +72,7 @@ impl Reached {
         self.sent += other.sent;
         self.raised += other.raised;
         self.allowed_votes += other.allowed_votes;
+        self.outvoted += other.outvoted;
         self.won += other.won;
         self.extended += other.extended;
         self.lost += other.lost;
@@ -87,6 +90,8 @@ impl Reached {
                 self.sent += 1;
                 self.raised += u64::from(matches!(command, Command::Raise { .. }));
                 self.allowed_votes += u64::from(matches!(command, Command::AllowVoting { .. }));
+                self.outvoted +=
+                    u64::from(matches!(command, Command::CheckMarker { intent: Intent::Outvote, .. }));
                 return;
             }
             Note::Told { notice, .. } => notice,
@@ -123,6 +128,12 @@ pub fn random_with_fences(seed: u64, kinds: &[FaultClass], most: usize) -> Histo
 /// Runs a random history with fenced locks in a new namespace.
 pub fn random_in_new_namespace(seed: u64, most: usize) -> History {
     let scope = Arc::new(Scope::drawn_with_new_namespace(seed));
+    live(&scope, &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history in which the clients of a fenced lock have two lists of nodes.
+pub fn random_with_other_settings(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_other_settings(seed));
     live(&scope, &mut Seeded::new(seed), most)
 }
 
@@ -295,6 +306,9 @@ impl Life {
             return Ok(());
         }
         self.world.mend();
+        if !self.world.scope().lists.is_empty() {
+            self.agree_on_settings()?;
+        }
         let bound = self.world.scope().patience();
         self.settle(bound)?;
         self.nothing_is_left()?;
@@ -307,6 +321,29 @@ impl Life {
             self.calm_step(Step::Fault(Fault::Crash(node)))?;
         }
         self.everything_works_for(0, bound)
+    }
+
+    /// An operator stops the clients with other settings than the first live one, and calls `reconfigure`.
+    fn agree_on_settings(&mut self) -> Result<(), Violation> {
+        let scope = self.world.scope().clone();
+        let Some(first) = (0..scope.clients).find(|client| self.world.is_alive(*client)) else {
+            return Ok(());
+        };
+        for other in (0..scope.clients).filter(|other| scope.lists[*other] != scope.lists[first]) {
+            self.calm_step(Step::Fault(Fault::Die(other)))?;
+        }
+        let mut offers = Vec::new();
+        for _ in 0..MOST_AT_ONCE {
+            let Some(step) = self.most_urgent(&mut offers) else { break };
+            self.calm_step(step)?;
+        }
+        self.calm_step(Step::Fault(Fault::Reconfigure(first)))
+    }
+
+    fn most_urgent(&self, offers: &mut Vec<Offer>) -> Option<Step> {
+        self.world.offers(offers);
+        let steps = offers.iter().filter_map(|offer| Some((self.urgency(offer)?, offer.step)));
+        steps.min().map(|(_, step)| step)
     }
 
     /// Checks that a client gets the lock if no other client wants it.
@@ -330,9 +367,7 @@ impl Life {
         let mut offers = Vec::new();
         let mut at_once = 0;
         while !(self.world.is_quiet() && self.world.is_connected()) {
-            self.world.offers(&mut offers);
-            let next = offers.iter().filter_map(|offer| Some((self.urgency(offer)?, offer.step)));
-            let next = next.min().map_or(Step::Pass(Span::UntilDue), |(_, step)| step);
+            let next = self.most_urgent(&mut offers).unwrap_or(Step::Pass(Span::UntilDue));
             let before = self.world.now();
             self.calm_step(next)?;
             let stands_still = self.world.now() == before;

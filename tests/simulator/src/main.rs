@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use simulator::fault::FaultClass;
 use simulator::history::{
     History, Reached, random, random_in_new_namespace, random_with_failovers, random_with_fences,
-    random_with_jobs, random_with_readers, random_with_young_nodes,
+    random_with_jobs, random_with_other_settings, random_with_readers, random_with_young_nodes,
 };
 use simulator::mutant::Mutant;
 
@@ -22,6 +22,7 @@ usage: cargo run -p simulator -- [OPTIONS]
   --steps N       the most steps of a history before all faults end (400)
   --fences        use locks with fencing tokens
   --new           use locks with fencing tokens, in a namespace that is new
+  --settings      use locks with fencing tokens, clients with two lists of nodes, and reconfigure
   --jobs          let clients run a job once
   --readers       let some clients share the lock as readers
   --failovers     let Sentinels replace the masters of nodes
@@ -55,6 +56,19 @@ fn main() -> ExitCode {
     if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// An option, and the history that it runs for a seed and a number of steps.
+type Variant = (&'static str, fn(u64, usize) -> History);
+
+const VARIANTS: [Variant; 7] = [
+    ("--fences", |seed, steps| random_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS, steps)),
+    ("--new", random_in_new_namespace),
+    ("--settings", random_with_other_settings),
+    ("--jobs", random_with_jobs),
+    ("--readers", random_with_readers),
+    ("--failovers", random_with_failovers),
+    ("--young", random_with_young_nodes),
+];
+
 struct Options {
     histories: u64,
     seed: u64,
@@ -62,12 +76,7 @@ struct Options {
     steps: usize,
     mutants: Vec<Mutant>,
     show: bool,
-    fences: bool,
-    young: bool,
-    failovers: bool,
-    new: bool,
-    jobs: bool,
-    readers: bool,
+    variant: Option<Variant>,
 }
 
 impl Options {
@@ -79,29 +88,16 @@ impl Options {
             steps: 400,
             mutants: Vec::new(),
             show: false,
-            fences: false,
-            young: false,
-            failovers: false,
-            new: false,
-            jobs: false,
-            readers: false,
+            variant: None,
         };
         let mut words = std::env::args().skip(1);
         while let Some(word) = words.next() {
-            match word.as_str() {
-                "--show" => options.show = true,
-                "--fences" => options.fences = true,
-                "--young" => options.young = true,
-                "--failovers" => options.failovers = true,
-                "--new" => options.new = true,
-                "--jobs" => options.jobs = true,
-                "--readers" => options.readers = true,
-                _ => {}
+            if word == "--show" {
+                options.show = true;
+                continue;
             }
-            if matches!(
-                word.as_str(),
-                "--show" | "--fences" | "--young" | "--failovers" | "--new" | "--jobs" | "--readers"
-            ) {
+            if let Some(variant) = VARIANTS.into_iter().find(|(option, _)| *option == word) {
+                options.variant = Some(variant);
                 continue;
             }
             let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;
@@ -135,23 +131,8 @@ impl Options {
     }
 
     fn with(&self, seed: u64, mutant: Option<Mutant>) -> History {
-        if self.fences && mutant.is_none() {
-            return random_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS, self.steps);
-        }
-        if self.new && mutant.is_none() {
-            return random_in_new_namespace(seed, self.steps);
-        }
-        if self.jobs && mutant.is_none() {
-            return random_with_jobs(seed, self.steps);
-        }
-        if self.readers && mutant.is_none() {
-            return random_with_readers(seed, self.steps);
-        }
-        if self.failovers && mutant.is_none() {
-            return random_with_failovers(seed, self.steps);
-        }
-        if self.young && mutant.is_none() {
-            return random_with_young_nodes(seed, self.steps);
+        if let (Some((_, history)), None) = (self.variant, mutant) {
+            return history(seed, self.steps);
         }
         let kinds = mutant.map_or(&FaultClass::HARMLESS[..], Mutant::kinds);
         random(seed, kinds, mutant, self.steps)
@@ -233,15 +214,7 @@ impl Options {
     /// Prints the steps that matter of a failed history, and the command that replays it.
     fn report(&self, seed: u64, history: &History, shrunk: &History) {
         println!("\nseed {seed}, {} steps, shrunk to\n{shrunk}", history.steps.len());
-        let kinds = [
-            ("--fences ", self.fences),
-            ("--new ", self.new),
-            ("--jobs ", self.jobs),
-            ("--readers ", self.readers),
-            ("--young ", self.young),
-            ("--failovers ", self.failovers),
-        ];
-        let kinds: String = kinds.into_iter().filter_map(|(kind, is_set)| is_set.then_some(kind)).collect();
+        let kinds = self.variant.map_or(String::new(), |(option, _)| format!("{option} "));
         let mutant = self.mutants.first().map_or(String::new(), |mutant| format!("--mutant {mutant:?} "));
         println!(
             "replay: cargo run -p simulator -- {kinds}{mutant}--histories 1 --seed {seed} --steps {}",

@@ -9,11 +9,14 @@ use super::fault::FaultClass;
 use super::mutant::Mutant;
 use super::world::Span;
 use crate::protocol::claim::retry::AcquireDeadline;
+use crate::protocol::fencing::floor::FencingAfterDataLoss;
 use crate::protocol::fencing::marker::SharedConfig;
+use crate::protocol::quorum::Quorum;
 use crate::protocol::restart_check::RestartProtection;
 use crate::protocol::settings::{Backoff, LockConfig, LockOptions, Renewal};
 use crate::protocol::store::Precision;
 use crate::protocol::time::{Drift, Instant, Ttl};
+use crate::protocol::wire::NodeIndex;
 
 /// When the world begins: late enough for every node to be older than the longest ttl.
 pub const START: Instant = Instant::from_nanos(1_000_000_000_000);
@@ -35,6 +38,10 @@ pub struct Scope {
     pub protection: RestartProtection,
     /// The kind of lock that clients want.
     pub sort: Sort,
+    /// When clients of fenced locks may use the clocks, before the calm phase.
+    pub after_data_loss: FencingAfterDataLoss,
+    /// The list of nodes of each client. Empty if all clients list all nodes in order. At the start, the nodes know the first list.
+    pub lists: Vec<Vec<NodeIndex>>,
     /// The planted mistake, if there is one.
     pub mutant: Option<Mutant>,
     /// Whether two holders are a violation. False in tests that allow two holders, and check another rule.
@@ -115,16 +122,15 @@ pub struct AcquireCall {
 }
 
 impl AcquireCall {
-    pub(super) fn at(&self, now: Instant) -> (Arc<LockConfig>, AcquireDeadline) {
-        let patience = match self.wait {
+    pub(super) fn deadline(&self, now: Instant) -> AcquireDeadline {
+        match self.wait {
             None => AcquireDeadline::Once,
             Some(wait) if self.without_restarts => {
                 let extension_left = self.config.longest_life(self.config.max_ttl);
                 AcquireDeadline::DefaultTimeout { end: now + wait, extension_left, counted: Duration::ZERO }
             }
             Some(wait) => AcquireDeadline::Until(now + wait),
-        };
-        (self.config.clone(), patience)
+        }
     }
 }
 
@@ -191,6 +197,8 @@ impl Scope {
             precision: chance.one_of(&[Precision::Early, Precision::Milliseconds]),
             protection: RestartProtection::Strict,
             sort: Sort::Plain,
+            after_data_loss: FencingAfterDataLoss::WaitForAnOperator,
+            lists: Vec::new(),
             mutant,
             forbids_two_holders: true,
             is_prompt: false,
@@ -345,7 +353,64 @@ impl Scope {
     pub fn drawn_with_fences(seed: u64, kinds: &[FaultClass]) -> Scope {
         let mut scope = Scope::drawn(seed, kinds, None);
         scope.draw_fences(seed);
+        scope.draw_recovery(seed);
         scope
+    }
+
+    /// Most seeds have the default. The clocks can hide a floor that is too low, so the mutants mostly run without them.
+    fn draw_recovery(&mut self, seed: u64) {
+        use FencingAfterDataLoss::{TrustTheClock, WaitForAll, WaitForAnOperator};
+        let choices = [TrustTheClock, TrustTheClock, TrustTheClock, WaitForAll, WaitForAnOperator];
+        self.after_data_loss = Seeded::new(seed ^ 0xc10c_0000_0000_0000).one_of(&choices);
+    }
+
+    /// Draws a scope in which every second client has another list of nodes, and operators call `reconfigure` beside restarts.
+    pub fn drawn_with_other_settings(seed: u64) -> Scope {
+        let mut scope = Scope::drawn_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS);
+        if seed.is_multiple_of(2) {
+            scope.replace_a_node();
+        } else {
+            let all: Vec<_> = (0..scope.nodes).collect();
+            let reversed: Vec<_> = (0..scope.nodes).rev().collect();
+            scope.alternate_lists([&all, &reversed]);
+        }
+        scope
+    }
+
+    /// The majorities of these lists need not intersect, so only the markers keep the clients apart. Nodes must not lose them.
+    pub(super) fn replace_a_node(&mut self) {
+        self.nodes = 4;
+        self.weather.faults = vec![(FaultClass::Cuts, 1), (FaultClass::Pauses, 1)];
+        self.alternate_lists([&[0, 1, 2], &[0, 1, 3]]);
+    }
+
+    fn alternate_lists(&mut self, lists: [&[NodeIndex]; 2]) {
+        self.lists = (0..self.clients).map(|client| lists[client % 2].to_vec()).collect();
+        self.most_faults = self.most_faults.max(3);
+        self.weather.faults.extend([(FaultClass::Crashes, 3), (FaultClass::Reconfigurations, 1)]);
+    }
+
+    /// Whether a client does not list all nodes.
+    pub(super) fn has_partial_lists(&self) -> bool {
+        self.lists.iter().any(|list| list.len() < self.nodes)
+    }
+
+    /// The node at a place in the list of a client.
+    pub(super) fn node_at(&self, client: usize, place: NodeIndex) -> NodeIndex {
+        self.lists.get(client).map_or(place, |list| list[place])
+    }
+
+    /// The place of a node in the list of a client, by which the protocol knows it.
+    pub(super) fn place_of(&self, client: usize, node: NodeIndex) -> Option<NodeIndex> {
+        self.lists.get(client).map_or(Some(node), |list| list.iter().position(|listed| *listed == node))
+    }
+
+    /// The settings of an acquire call, with the list of this client.
+    pub(super) fn config_of(&self, client: usize, wish: usize) -> Arc<LockConfig> {
+        let config = &self.options[wish].config;
+        let Some(list) = self.lists.get(client) else { return config.clone() };
+        let nodes = list.iter().map(|node| format!("n{}", node + 1).into()).collect();
+        Arc::new(LockConfig { nodes, quorum: Quorum::of(list.len()), ..(**config).clone() })
     }
 
     /// Adds fencing tokens. The wall clocks are correct, or wrong by less or by more than the nodes tolerate.
@@ -372,6 +437,9 @@ impl Scope {
         if let Sort::Fenced { is_new, high_waters, .. } = &mut self.sort {
             (*is_new, *high_waters) = (true, Vec::new());
         }
+        if self.after_data_loss == FencingAfterDataLoss::WaitForAnOperator {
+            self.after_data_loss = FencingAfterDataLoss::WaitForAll;
+        }
         self.keep_to_the_end();
         (self.protection, self.connects_late, self.most_faults) = (RestartProtection::Standard, true, 10);
         self.weather.faults = vec![(FaultClass::Flushes, 3), (FaultClass::Pauses, 2), (FaultClass::Cuts, 2)];
@@ -390,8 +458,8 @@ impl Scope {
     }
 
     /// The settings on which all clients must agree.
-    pub(super) fn shared_config(&self) -> SharedConfig {
-        let config = &self.options[0].config;
+    pub(super) fn shared_config(&self, client: usize) -> SharedConfig {
+        let config = self.config_of(client, 0);
         SharedConfig::of(&config.nodes, config.quorum, config.max_ttl)
     }
 
@@ -581,6 +649,8 @@ impl Small {
             precision: Precision::Exact,
             protection: RestartProtection::Strict,
             sort: self.sort.clone(),
+            after_data_loss: FencingAfterDataLoss::WaitForAnOperator,
+            lists: Vec::new(),
             mutant,
             forbids_two_holders: true,
             is_prompt: false,

@@ -3,8 +3,8 @@ use std::hash::{Hash, Hasher};
 impl MarkerRecovery {
     /// Hashes the state without the name of the client.
     pub fn hash_by_node<H: Hasher>(&self, all: &mut H, each: &mut [H]) {
-        let MarkerRecovery { after_data_loss, rounds, nodes, new_from, was_in_use, opening, .. } = self;
-        (after_data_loss, rounds, new_from, was_in_use, opening).hash(all);
+        let MarkerRecovery { clock_rule, rounds, nodes, new_from, was_in_use, opening, .. } = self;
+        (clock_rule, rounds, new_from, was_in_use, opening).hash(all);
         nodes.iter().zip(each).for_each(|(standing, node)| standing.hash(node));
     }
 

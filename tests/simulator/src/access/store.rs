@@ -12,6 +12,11 @@ impl Store {
         self.markers.get(key.namespace()).is_some_and(|marker| marker.is_in_use)
     }
 
+    /// Whether the marker of a key's namespace has a nonce.
+    pub fn is_waiting(&self, key: &Key) -> bool {
+        self.markers.get(key.namespace()).is_some_and(Marker::is_waiting)
+    }
+
     /// The value and the expiry of each key, including expired keys that [`Store::forget_what_is_over`] has not removed.
     pub fn entries(&self) -> impl Iterator<Item = (&Value, Instant)> {
         self.entries.values().map(|entry| (&entry.value, entry.expires_at))

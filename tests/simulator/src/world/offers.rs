@@ -209,6 +209,9 @@ impl World {
                     .filter(|(_, client)| client.life != Life::Dead)
                     .for_each(|(index, _)| offer(Fault::Die(index)));
             }
+            FaultClass::Reconfigurations => clients()
+                .filter(|(_, client)| client.life == Life::Running)
+                .for_each(|(index, _)| offer(Fault::Reconfigure(index))),
             FaultClass::Freezes => clients()
                 .filter(|(_, client)| client.life == Life::Running)
                 .for_each(|(index, _)| offer(Fault::Freeze(index))),

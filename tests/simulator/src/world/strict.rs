@@ -8,11 +8,12 @@ use super::{ClientIndex, Note, World};
 use crate::mutant::Mutant;
 use crate::protocol::claim::attempt::LockKind;
 use crate::protocol::event::{Action, Event};
-use crate::protocol::fencing::marker::SharedConfig;
-use crate::protocol::fencing::recovery::{FencingAfterDataLoss, MarkerRecovery};
+use crate::protocol::fencing::floor::FencingAfterDataLoss;
+use crate::protocol::fencing::marker::{Nonce, SharedConfig};
+use crate::protocol::fencing::recovery::MarkerRecovery;
 use crate::protocol::fencing::token::{FencingToken, Proposer};
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Answer, Command, NodeAnswer, NodeIndex};
+use crate::protocol::wire::{Answer, Command, Intent, NodeAnswer, NodeIndex};
 use crate::scope::{Scope, Sort};
 
 /// Used instead of the number of a claim, for commands that let a node vote again.
@@ -34,24 +35,20 @@ pub(super) struct Strict {
 
 impl Strict {
     pub(super) fn new(scope: &Scope, client: ClientIndex) -> Option<Self> {
-        let Sort::Fenced { wall_clocks, is_new, .. } = &scope.sort else { return None };
-        let config = &scope.options[0].config;
-        let (shared_config, wall_clock) = (scope.shared_config(), wall_clocks[client]);
-        let after_data_loss = match is_new {
-            true => FencingAfterDataLoss::WaitForAll,
-            false => FencingAfterDataLoss::WaitForAnOperator,
-        };
+        let Sort::Fenced { wall_clocks, .. } = &scope.sort else { return None };
+        let (config, shared_config) = (scope.config_of(client, 0), scope.shared_config(client));
         let nonces = (client as u128 + 1) << 64;
+        let mut marker_recovery =
+            MarkerRecovery::new(World::key(), &config, shared_config, scope.after_data_loss, nonces);
+        if scope.has_partial_lists() {
+            // A client with a wrong list that reaches no refusing node can open its own majority, as the guarantees say. If each clock
+            // seems wrong, it must reach all.
+            marker_recovery.expect_at_most(FencingToken::NONE);
+        }
         Some(Strict {
             shared_config,
-            proposer: Proposer::new(wall_clock),
-            marker_recovery: MarkerRecovery::new(
-                World::key(),
-                config,
-                shared_config,
-                after_data_loss,
-                nonces,
-            ),
+            proposer: Proposer::new(wall_clocks[client]),
+            marker_recovery,
             by_wall_clock: false,
             hurry: scope.mutant.map_or(Duration::ZERO, |mutant| mutant.hurry(scope)),
             early_seeds: vec![None; scope.nodes],
@@ -116,11 +113,12 @@ impl World {
             strict.marker_recovery.ask_only_once(&mut actions);
         }
         for action in actions {
-            let Action::Send { node, round, mut command } = action else { continue };
+            let Action::Send { node: place, round, mut command } = action else { continue };
+            let node = self.scope.node_at(client, place);
             self.distort_marker_command(client, node, &mut command);
             self.notes.push(Note::Sent { client, node, command: command.clone() });
             if let Some(answer) = self.send(client, node, command, Some((MARKER_ROUND, round))) {
-                self.handle_marker_event(client, &Event::Answer { round, node, answer });
+                self.handle_marker_event(client, &Event::Answer { round, node: place, answer });
             }
         }
     }
@@ -138,8 +136,12 @@ impl World {
         if let (Answer::CanVote(_), Some(strict)) = (&answer.reply, self.clients[client].strict.as_mut()) {
             strict.early_seeds[*node] = None;
         }
+        let mut reply = answer.reply.clone();
+        if let (Some(mutant), Answer::CannotVote(report)) = (self.scope.mutant, &mut reply) {
+            mutant.distort_report(report);
+        }
         self.run_marker_recovery(client, |marker_recovery, now, out| {
-            marker_recovery.receive(now, *round, *node, &answer.reply, out);
+            marker_recovery.receive(now, *round, *node, &reply, out);
         });
     }
 
@@ -151,6 +153,10 @@ impl World {
         node: NodeIndex,
         answer: NodeAnswer,
     ) -> NodeAnswer {
+        let node = self.scope.place_of(client, node).expect("the client has asked it");
+        if answer.reply.has_other_settings() {
+            self.run_marker_recovery(client, |marker_recovery, _, out| marker_recovery.notice(node, out));
+        }
         if answer.votes_from.is_none() {
             return answer;
         }
@@ -170,7 +176,28 @@ impl World {
             strict.marker_recovery.after_data_loss(FencingAfterDataLoss::TrustTheClock);
         }
         for node in 0..self.servers.len() {
-            self.run_marker_recovery(client, |marker_recovery, _, out| marker_recovery.ask(node, out));
+            self.ask_for_marker(client, node);
+        }
+    }
+
+    /// Does nothing unless the client lists the node.
+    pub(super) fn ask_for_marker(&mut self, client: ClientIndex, node: NodeIndex) {
+        if let Some(place) = self.scope.place_of(client, node) {
+            self.run_marker_recovery(client, |marker_recovery, _, out| marker_recovery.ask(place, out));
+        }
+    }
+
+    /// Like all commands, these can arrive late or never.
+    pub(super) fn reconfigure(&mut self, client: ClientIndex) {
+        let shared_config = self.scope.shared_config(client);
+        let nonce = Nonce(self.faults.into());
+        let overrule =
+            Command::CheckMarker { key: World::key(), nonce, shared_config, intent: Intent::Overrule };
+        for node in 0..self.servers.len() {
+            if self.scope.place_of(client, node).is_some() {
+                self.send(client, node, overrule.clone(), None);
+                self.ask_for_marker(client, node);
+            }
         }
     }
 
