@@ -1,7 +1,9 @@
 //! Connects to the lock servers, and explains why they do not give a lock.
 
+use std::cell::RefCell;
 use std::future::pending;
 use std::io::IsTerminal;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures::future::join;
@@ -13,6 +15,9 @@ use crate::messages::warn;
 
 /// A server that is being restarted answers again after some seconds. Schedules do not start the program again so soon.
 pub(crate) const CONNECT_FOR: Duration = Duration::from_secs(10);
+
+/// Longer than `connect` waits for new servers. Cron sends a mail for each message.
+const CONNECT_SILENTLY_FOR: Duration = Duration::from_secs(4);
 
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -71,19 +76,36 @@ pub(crate) async fn connect(
 }
 
 async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Result<Redlock, ConnectError> {
-    let mut is_told = !verbose && !std::io::stderr().is_terminal();
-    loop {
-        match attempt(builder, verbose).await {
-            Err(error @ ConnectError::NoQuorum { .. }) if Instant::now() + PAUSE < end => {
-                if !std::mem::replace(&mut is_told, true) {
-                    let left = end.saturating_duration_since(Instant::now());
-                    warn(format_args!("{error}; tries again for {left:.0?}"));
+    let tells_at_once = verbose || std::io::stderr().is_terminal();
+    let last_error = RefCell::new(None);
+    let tell = |error: &ConnectError| {
+        let left = end.saturating_duration_since(Instant::now());
+        warn(format_args!("{error}; tries again for {left:.0?}"));
+    };
+    let attempts = async {
+        loop {
+            match attempt(builder, verbose).await {
+                Err(error @ ConnectError::NoQuorum { .. }) if Instant::now() + PAUSE < end => {
+                    if tells_at_once && last_error.borrow().is_none() {
+                        tell(&error);
+                    }
+                    last_error.replace(Some(error));
+                    sleep(PAUSE).await;
                 }
-                sleep(PAUSE).await;
+                result => return result,
             }
-            result => return result,
         }
+    };
+    let mut attempts = pin!(attempts);
+    if let Ok(result) = timeout(CONNECT_SILENTLY_FOR, &mut attempts).await {
+        return result;
     }
+    match &*last_error.borrow() {
+        Some(_) if tells_at_once => {}
+        Some(error) => tell(error),
+        None => warn("still connects, because too few servers have replied or can vote"),
+    }
+    attempts.await
 }
 
 /// `connect` also waits until new servers can vote. It has no client to ask before it returns, so a second one explains this wait.
@@ -114,22 +136,22 @@ pub(crate) async fn explain<T>(
     redlock: &Redlock,
     program: &ProgramOptions,
     limit: TimeLimit,
+    is_fenced: bool,
     run: impl Future<Output = T>,
 ) -> T {
     let later = async {
         let mut told = String::new();
-        loop {
+        // The time to connect counts, but the first attempt needs a moment.
+        sleep(SILENT_FOR.saturating_sub(program.started.elapsed()).max(PAUSE)).await;
+        while !program.has_started.get() {
+            let why = why_it_waits(&redlock.diagnose().await, is_fenced);
+            if let Some(why) = why.filter(|why| *why != told && !program.has_started.get()) {
+                warn(format_args!("still waits, because {why}"));
+                told = why;
+            }
             sleep(SILENT_FOR).await;
-            if program.has_started.get() {
-                return pending().await;
-            }
-            let diagnosis = redlock.diagnose().await;
-            let reasons = reasons(&diagnosis);
-            if diagnosis.voting() < diagnosis.majority() && told != reasons && !program.has_started.get() {
-                warn(format_args!("still waits, because too few servers can vote: {reasons}"));
-                told = reasons;
-            }
         }
+        pending().await
     };
     let start = async {
         let explained = explain_start(redlock, program.verbose);
@@ -143,6 +165,22 @@ pub(crate) async fn explain<T>(
         biased;
         (result, ()) = join(run, start) => result,
         () = later => unreachable!("it waits forever"),
+    }
+}
+
+/// Returns `None` unless the servers are the reason.
+fn why_it_waits(diagnosis: &Diagnosis, is_fenced: bool) -> Option<String> {
+    match diagnosis.voting_for_elections().filter(|_| is_fenced) {
+        Some(voting) if voting < diagnosis.majority() => {
+            let reason =
+                |node: &NodeDiagnosis| Some(format!("{}: {}", node.address(), node.election_trouble()?));
+            let reasons: Vec<_> = diagnosis.nodes().iter().filter_map(reason).collect();
+            Some(format!("too few servers can vote for fenced locks: {}", reasons.join("; ")))
+        }
+        None if diagnosis.voting() < diagnosis.majority() => {
+            Some(format!("too few servers can vote: {}", reasons(diagnosis)))
+        }
+        _ => None,
     }
 }
 
