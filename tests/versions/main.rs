@@ -4,6 +4,7 @@
 
 mod client;
 mod format_3;
+mod format_4;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -20,6 +20,14 @@ pub(crate) enum Event {
     RestartStrict,
     PowerFailure,
     PowerFailureStrict,
+    DurableRestart,
+    RollingRestart,
+    SlowRollingRestart,
+    DownAndRestart,
+    DownAndEmptyRestart,
+    OneStaysDown,
+    StartWithOneDown,
+    ShortLivedClients,
     Stalls,
     Distance,
     PlannedFailover,
@@ -59,6 +67,14 @@ pub(crate) const EVENTS: &[(Event, &[Deployment])] = &[
     (RestartStrict, DEPLOYMENTS),
     (PowerFailure, INDEPENDENT),
     (PowerFailureStrict, INDEPENDENT),
+    (ShortLivedClients, DEPLOYMENTS),
+    (DurableRestart, DEPLOYMENTS),
+    (RollingRestart, &[ThreeServers]),
+    (SlowRollingRestart, &[ThreeServers]),
+    (DownAndRestart, &[ThreeServers]),
+    (DownAndEmptyRestart, &[ThreeServers]),
+    (OneStaysDown, &[ThreeServers]),
+    (StartWithOneDown, &[ThreeServers]),
     (Stalls, INDEPENDENT),
     (Distance, INDEPENDENT),
     (Reshard, CLUSTERS),
@@ -82,6 +98,7 @@ pub(crate) const SHORT: &[Cell] = &[
     Cell(MovingAddress, PlannedFailover),
     Cell(MovingAddress, LosslessFailover),
     Cell(ThreeServers, Restart),
+    Cell(ThreeServers, OneStaysDown),
     Cell(OneServer, PowerFailureStrict),
     Cell(OneServer, PowerFailure),
 ];
@@ -117,6 +134,28 @@ impl Cell {
 
     pub(crate) fn has_exception(self) -> bool {
         EXCEPTIONS.contains(&self)
+    }
+
+    /// Whether the masters have `appendfsync always`.
+    pub(crate) fn is_durable(self) -> bool {
+        matches!(
+            self.1,
+            DurableRestart
+                | RollingRestart
+                | SlowRollingRestart
+                | DownAndRestart
+                | OneStaysDown
+                | ShortLivedClients
+        )
+    }
+
+    /// Whether the holder must keep each of its locks, and stay the leader.
+    pub(crate) fn keeps_locks(self) -> bool {
+        match self.1 {
+            Stalls | Distance => true,
+            ShortLivedClients => false,
+            _ => self.is_durable() && INDEPENDENT.contains(&self.0),
+        }
     }
 
     pub(crate) fn is_strict(self) -> bool {

@@ -22,6 +22,23 @@ const MAX_TTL: Duration = Duration::from_secs(10);
 /// How long a crashed server is down.
 const DOWN: Duration = Duration::from_secs(1);
 
+const DURABLE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
+
+/// What happens before the first client starts.
+pub(crate) async fn prepare(cell: Cell, servers: &mut Servers) {
+    if cell.1 == Event::StartWithOneDown {
+        servers.first().kill();
+    }
+    if cell.is_durable() {
+        for master in servers.masters() {
+            master.type_in::<()>("CONFIG SET appendonly yes appendfsync always").await;
+            let has_log =
+                async || info(master).await.contains("aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0");
+            wait_for("append-only file", has_log).await;
+        }
+    }
+}
+
 pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clients) {
     let Cell(deployment, event) = cell;
     let has_three_votes = deployment == Deployment::ClusterThreeVotes;
@@ -41,6 +58,38 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             servers.iter_mut().for_each(Server::kill);
             stay_down(cell, clients).await;
             join_all(servers.iter_mut().map(Server::restart_empty)).await;
+        }
+
+        (Event::DurableRestart, servers) => restart_with_data(servers.masters()).await,
+        (Event::RollingRestart | Event::SlowRollingRestart, servers) => {
+            let pause = Duration::from_secs(if event == Event::RollingRestart { 0 } else { 5 });
+            for server in servers.masters() {
+                server.restart_with_its_data(DURABLE).await;
+                sleep(pause).await;
+            }
+        }
+        // In these four events, the first server never returns.
+        (Event::StartWithOneDown, _) => {}
+        (Event::DownAndRestart | Event::DownAndEmptyRestart, servers) => {
+            servers.first().kill();
+            clients.recovery("while a server is down").await;
+            match event {
+                Event::DownAndRestart => restart_with_data(&mut servers.masters()[1..2]).await,
+                _ => servers.masters()[1].restart_empty().await,
+            }
+        }
+        (Event::OneStaysDown, servers) => {
+            servers.first().kill();
+            restart_with_data(&mut servers.masters()[1..]).await;
+        }
+        // All masters restart while no client runs for as long as `max_ttl`.
+        (Event::ShortLivedClients, servers) => {
+            clients.tell("only scripts").await;
+            restart_with_data(servers.masters()).await;
+            clients.tell("reset").await;
+            clients.repeat("lacking scripts", "progress of the scripts").await;
+            clients.tell(&format!("deploy {}", servers.nodes(cell))).await;
+            clients.tell("retire").await;
         }
 
         // Each server stalls for 1.2 s at a time, out of phase with the others.
@@ -184,6 +233,12 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
         }
         _ => unreachable!("{cell} is not in the matrix"),
     }
+}
+
+async fn restart_with_data(servers: &mut [Server]) {
+    servers.iter_mut().for_each(Server::kill);
+    sleep(DOWN).await;
+    join_all(servers.iter_mut().map(|server| server.restart_with_its_data(DURABLE))).await;
 }
 
 /// The current turns last until the keys have moved, and then end at once. So the releases can reach the new master while the waiters

@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 pub(crate) async fn main() {
     let arguments: Vec<_> = std::env::args().collect();
     let [.., kind, nodes, protection] = &arguments[..] else { panic!("too few arguments") };
-    let kinds = [Kind::Mutex, Kind::Read, Kind::Write, Kind::FencedWrite];
+    let kinds = [Kind::Mutex, Kind::Fenced, Kind::Read, Kind::Write, Kind::FencedWrite];
     let kind = kinds.into_iter().find(|known| format!("{known:?}") == *kind).expect("a kind of lock");
     let protection =
         if protection == "strict" { RestartProtection::Strict } else { RestartProtection::Standard };

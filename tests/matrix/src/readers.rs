@@ -1,4 +1,5 @@
-//! The readers and writers of one lock, in several processes. With `--released`, a mutex of each released version joins them.
+//! The readers and writers of one lock, in several processes. With `--released`, a mutex of each released version joins them,
+//! and a fenced mutex of 0.1.2.
 //!
 //! Each process [reports](crate::holds) when its guards were valid. Only two readers may overlap.
 
@@ -15,16 +16,20 @@ use crate::clients::{Clients, wait_until_empty};
 pub(crate) struct Readers(Vec<(String, Kind, Clients)>);
 
 impl Readers {
-    /// Starts nothing if the cell allows overlaps, or changes the settings of its clients.
+    /// Starts nothing if the cell allows overlaps, changes the settings of its clients, or needs short-lived ones.
     pub(crate) fn start(cell: Cell, nodes: &str, released: Option<&Path>) -> Self {
         if cell.has_exception()
-            || matches!(cell.1, Event::ReplaceServer | Event::AddServers | Event::ChangeMaxTtl)
+            || matches!(
+                cell.1,
+                Event::ReplaceServer | Event::AddServers | Event::ChangeMaxTtl | Event::ShortLivedClients
+            )
         {
             return Readers(Vec::new());
         }
         let present = [Kind::Read, Kind::Read, Kind::Write, Kind::FencedWrite];
         let present = present.map(|kind| (std::env::current_exe().expect("this program"), "present", kind));
-        // In the other deployments, the released versions have known bugs.
+        let fenced = released.map(|folder| (folder.join("holds-0f72059"), "0f72059", Kind::Fenced));
+        // In the other deployments, the first released versions have known bugs.
         let released =
             released.filter(|_| matches!(cell.0, Deployment::OneServer | Deployment::ThreeServers));
         let released = released.into_iter().flat_map(|folder| {
@@ -32,11 +37,12 @@ impl Readers {
             versions.map(|version| (folder.join(format!("holds-{version}")), version, Kind::Mutex))
         });
         let protection = if cell.is_strict() { "strict" } else { "standard" };
-        let processes =
-            present.into_iter().chain(released).zip(0..).map(|((program, version, kind), number)| {
+        let processes = present.into_iter().chain(released).chain(fenced).zip(0..).map(
+            |((program, version, kind), number)| {
                 let process = Clients::start(&program, &[HOLDS, &format!("{kind:?}"), nodes, protection]);
                 (format!("{kind:?} #{number} ({version})"), kind, process)
-            });
+            },
+        );
         Readers(processes.collect())
     }
 

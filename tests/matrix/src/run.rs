@@ -25,6 +25,7 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
         return None;
     }
     let mut servers = Servers::start(cell).await;
+    events::prepare(cell, &mut servers).await;
     let mut clients = Clients::start(load, &[LOAD]);
     let protection = if cell.is_strict() { " restart_protection=strict" } else { "" };
     clients.tell(&format!("deploy {}{protection}", servers.nodes(cell))).await;
@@ -39,7 +40,9 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
     readers.progress("before the event").await;
 
     let before = servers.counters().await;
-    clients.tell("measure").await;
+    if cell.1 != Event::StartWithOneDown {
+        clients.tell("measure").await;
+    }
     events::cause(cell, &mut servers, &mut clients).await;
     clients.recovery("after the event").await;
     let recovered = servers.counters().await;
@@ -49,8 +52,7 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
     let rwlock_holds = readers.progress("at the end").await;
 
     let measurements = clients.ask("measurements").await;
-    let is_only_slow = matches!(cell.1, Event::Stalls | Event::Distance);
-    assert!(!is_only_slow || measurements.starts_with("lost 0/0 "), "slow servers have ended a lock");
+    assert!(!cell.keeps_locks() || measurements.starts_with("lost 0/0 "), "a lock has ended: {measurements}");
     let during = bounded(cell, recovered.since(&before), MAX_DURING, "during the event");
     let afterwards = bounded(cell, at_the_end.since(&recovered), MAX_AFTERWARDS, "afterwards");
     let commands = format!("commands {:4}→{:<4}", during.commands, afterwards.commands);

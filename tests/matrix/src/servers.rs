@@ -88,11 +88,16 @@ impl Servers {
 
     /// A server with a vote. In a cluster, it also has the key `{redlock}#votes`.
     pub(crate) fn first(&mut self) -> &mut Server {
+        &mut self.masters()[0]
+    }
+
+    /// The servers that were masters at the start.
+    pub(crate) fn masters(&mut self) -> &mut [Server] {
         match self {
-            Servers::Independent { servers, .. } => &mut servers[0],
-            Servers::MovingAddress { master, .. } => master,
-            Servers::Sentinel(watched) => &mut watched.master,
-            Servers::Cluster(cluster) => &mut cluster.masters[0],
+            Servers::Independent { servers, .. } => servers,
+            Servers::MovingAddress { master, .. } => std::slice::from_mut(master),
+            Servers::Sentinel(watched) => std::slice::from_mut(&mut watched.master),
+            Servers::Cluster(cluster) => &mut cluster.masters,
         }
     }
 

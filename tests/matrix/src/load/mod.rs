@@ -89,6 +89,11 @@ impl Process {
                 self.operator = None;
             }
             ["retire"] => self.generations.iter_mut().rev().skip(1).for_each(|older| *older = None),
+            ["only", "scripts"] => {
+                for (long_lived, _) in self.generations.iter_mut().flatten() {
+                    *long_lived = self.load.group();
+                }
+            }
             [command @ ("freeze" | "thaw")] => self.load.freeze(command == "freeze"),
             // New clients ask for a mutex at the same moment, and take one short turn each.
             ["compete", lock, clients, nodes] => {
@@ -105,12 +110,13 @@ impl Process {
                 self.load.record().errors.clear();
                 self.progress_since = Moment::now();
             }
-            ["lacking"] => {
+            ["lacking", ref only @ ..] => {
                 let (record, generation) = (self.load.record(), self.generations.len() - 1);
                 let lacks = |role: Role| {
                     observer::lacks(&record, self.progress_since, &role.name(generation), &wanted(role))
                 };
-                return Ok(roles().chain([Role::Script]).filter_map(lacks).collect::<Vec<_>>().join("; "));
+                let long_lived = roles().filter(|_| only != ["scripts"]);
+                return Ok(long_lived.chain([Role::Script]).filter_map(lacks).collect::<Vec<_>>().join("; "));
             }
             ["measure"] => {
                 self.load.record().ended.clear();
