@@ -373,6 +373,7 @@ impl Scope {
             let all: Vec<_> = (0..scope.nodes).collect();
             let reversed: Vec<_> = (0..scope.nodes).rev().collect();
             scope.alternate_lists([&all, &reversed]);
+            scope.weather.faults.extend([(FaultClass::Crashes, 3), (FaultClass::Reconfigurations, 1)]);
         }
         scope
     }
@@ -380,14 +381,32 @@ impl Scope {
     /// The majorities of these lists need not intersect, so only the markers keep the clients apart. Nodes must not lose them.
     pub(super) fn replace_a_node(&mut self) {
         self.nodes = 4;
-        self.weather.faults = vec![(FaultClass::Cuts, 1), (FaultClass::Pauses, 1)];
+        self.clients = 2;
         self.alternate_lists([&[0, 1, 2], &[0, 1, 3]]);
+        // A history must last for several waits, so it spends few steps on anything else.
+        self.options.iter_mut().for_each(|wish| wish.wait = None);
+        self.weather = StepWeights {
+            spans: vec![(Span::UntilDue, 300)],
+            begin: 30,
+            wake: 5_000,
+            release: 5,
+            dial: 5_000,
+            arrive: 5_000,
+            hear: 5_000,
+            late: 100,
+            mending: 300,
+            faults: vec![
+                (FaultClass::Cuts, 1),
+                (FaultClass::Crashes, 10),
+                (FaultClass::Reconfigurations, 10),
+            ],
+            ..StepWeights::default()
+        };
     }
 
     fn alternate_lists(&mut self, lists: [&[NodeIndex]; 2]) {
         self.lists = (0..self.clients).map(|client| lists[client % 2].to_vec()).collect();
         self.most_faults = self.most_faults.max(3);
-        self.weather.faults.extend([(FaultClass::Crashes, 3), (FaultClass::Reconfigurations, 1)]);
     }
 
     /// Whether a client does not list all nodes.
