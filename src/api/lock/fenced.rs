@@ -27,6 +27,9 @@ use crate::protocol::fencing::token::FencingToken;
 ///   [`AcquireError::Refused`]. A single server may have several direct addresses.
 /// * The Redis user needs the ACL permissions for `INFO`, `TIME`, `HMGET`, `HSET` and `HDEL`.
 ///
+/// The nodes do not detect `DEL`, eviction, a clock that steps forward during their wait, a proxy that switches
+/// to a replica, or a snapshot that is restored into a running server.
+///
 /// A plain and a fenced mutex on the same resource exclude each other. After [`force_release`](FencedMutex::force_release), the next fenced holder
 /// gets a larger token, so your store can reject the former one.
 ///

@@ -18,6 +18,10 @@ use crate::client::request::Access;
 ///   first waiter of that queue.
 /// * `inspect` shows all readers as one holder, `readers`. `force_release` of either side deletes the lock of all holders. A reader may notice this
 ///   only at its next renewal.
+/// * If the first waiter is paused or dies, it delays the others for up to its ttl. After a timeout,
+///   [`Held`](crate::Held) can name this waiter instead of the holder.
+/// * New readers wait behind a waiting mutex, and up to 3 s longer if it dies or uses `hold_at_least`. Without
+///   notifications, readers can starve a mutex.
 /// * Unlike a mutex, readers need the ACL permissions `+time`, `+zadd`, `+zrem` and `+zrange`.
 ///
 /// ```

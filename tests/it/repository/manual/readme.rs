@@ -7,8 +7,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // `run` waits for the lock. `try_run` skips the work if the lock is held.
     redlock.mutex("invoices/42").run(async |_lock| println!("sending the invoice")).await?;
-    if redlock.mutex("cache").try_run(async |_lock| println!("refilling the cache")).await?.is_none() {
-        println!("another process refills the cache");
+    match redlock.mutex("cache").try_run(async |_lock| refill_cache().await).await? {
+        Some(result) => result?, // the error of your work
+        None => println!("another process refills the cache"),
     }
+    Ok(())
+}
+
+async fn refill_cache() -> std::io::Result<()> {
+    println!("refilling the cache");
     Ok(())
 }
