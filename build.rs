@@ -1,0 +1,65 @@
+//! Prepares the pages in `docs` for the rustdoc, which cannot follow a link to a file. Generates no code.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+fn main() -> io::Result<()> {
+    println!("cargo::rerun-if-changed=build.rs");
+    // Some build systems copy only Rust files.
+    if !Path::new("docs").exists() {
+        return Ok(());
+    }
+    println!("cargo::rerun-if-changed=docs");
+
+    let output = PathBuf::from(env::var_os("OUT_DIR").expect("set by Cargo"));
+    fs::create_dir_all(output.join("docs"))?;
+    for entry in fs::read_dir("docs")? {
+        let path = entry?.path();
+        if path.is_file() && path.extension().is_some_and(|extension| extension == "md") {
+            fs::write(output.join(&path), rewrite_links(&fs::read_to_string(&path)?))?;
+        }
+    }
+    Ok(())
+}
+
+fn rewrite_links(mut page: &str) -> String {
+    let mut rewritten = String::new();
+    while let Some((head, tail)) = page.split_once("](")
+        && let Some((before, label)) = head.rsplit_once('[')
+        && let Some((target, after)) = tail.split_once(')')
+    {
+        rewritten += before;
+        rewritten += &match rustdoc_target(target) {
+            Some(target) => format!("[{label}]({target})"),
+            None => format!("{label} (`{}` in the repository)", target.trim_start_matches("../")),
+        };
+        page = after;
+    }
+    rewritten + page
+}
+
+/// Returns `None` for a file that is not part of the rustdoc.
+fn rustdoc_target(target: &str) -> Option<String> {
+    if target.starts_with('#') || target.contains("://") {
+        return Some(target.to_owned());
+    }
+    if target.starts_with("../") {
+        return None;
+    }
+    if target.ends_with(".svg") {
+        return Some(data_url(&fs::read(Path::new("docs").join(target)).ok()?));
+    }
+    Some(match target.split_once(".md")? {
+        ("testing", anchor) => format!("crate::testing{anchor}"),
+        (page, anchor) => format!("crate::guide::{}{anchor}", page.replace('-', "_")),
+    })
+}
+
+fn data_url(svg: &[u8]) -> String {
+    let mut url = String::from("data:image/svg+xml,");
+    for byte in svg {
+        write!(url, "%{byte:02X}").expect("a string accepts all writes");
+    }
+    url
+}
