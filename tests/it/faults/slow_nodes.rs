@@ -214,6 +214,22 @@ async fn servers_that_stall_in_turn_fail_no_try() {
     assert!(errors.is_empty(), "{errors:#?}");
 }
 
+/// Planned failovers pause writes. The server then still answers a login.
+/// Guarantee: Slow quorum
+#[tokio::test]
+async fn server_that_pauses_writes_grants_the_lock_at_the_first_attempt() {
+    join_all(["+eval", "-eval", "-evalsha"].map(async |permission| {
+        let cluster = Cluster::start(1).await;
+        cluster.servers[0].type_in::<()>(&format!("ACL SETUSER locks {permission}")).await;
+        let redlock = cluster.redlock().await;
+        cluster.servers[0].pause_writes(ms(1_300)).await;
+        let guard = redlock.mutex("a").try_acquire().await.expect(permission).expect("free");
+        cluster.servers[0].pause_writes(ms(1_300)).await;
+        guard.release().await.expect(permission);
+    }))
+    .await;
+}
+
 /// The silent node must not make the distant one look spare.
 /// Guarantee: Slow quorum
 #[tokio::test]

@@ -29,6 +29,7 @@ pub(crate) enum Event {
     StartWithOneDown,
     ShortLivedClients,
     Stalls,
+    PausedWrites,
     Distance,
     PlannedFailover,
     LosslessFailover,
@@ -76,6 +77,7 @@ pub(crate) const EVENTS: &[(Event, &[Deployment])] = &[
     (OneStaysDown, &[ThreeServers]),
     (StartWithOneDown, &[ThreeServers]),
     (Stalls, INDEPENDENT),
+    (PausedWrites, DEPLOYMENTS),
     (Distance, INDEPENDENT),
     (Reshard, CLUSTERS),
     (InterruptedMigration, CLUSTERS),
@@ -152,7 +154,7 @@ impl Cell {
     /// Whether the holder must keep each of its locks, and stay the leader.
     pub(crate) fn keeps_locks(self) -> bool {
         match self.1 {
-            Stalls | Distance => true,
+            Stalls | PausedWrites | Distance => true,
             ShortLivedClients => false,
             _ => self.is_durable() && INDEPENDENT.contains(&self.0),
         }

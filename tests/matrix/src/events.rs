@@ -109,6 +109,20 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             }
             servers.iter_mut().for_each(Server::cont);
         }
+        // All masters hold back writes for 1.2 s at a time, as at the start of a planned failover.
+        (Event::PausedWrites, servers) => {
+            const PAUSE: Duration = Duration::from_millis(1_200);
+            let pauses = servers.masters().iter().map(async |master| {
+                loop {
+                    master.pause_writes(PAUSE).await;
+                    sleep(PAUSE + Duration::from_millis(500)).await;
+                }
+            });
+            tokio::select! {
+                _ = join_all(pauses) => unreachable!("the pauses do not end"),
+                () = clients.recovery("during the pauses") => {}
+            }
+        }
         // A round trip of 250 ms to each server.
         (Event::Distance, Servers::Independent { proxies, .. }) => {
             proxies.iter().for_each(|proxy| proxy.delay(Direction::BOTH, Duration::from_millis(125)));
