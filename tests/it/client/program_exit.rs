@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use harness::proxy::Proxy;
-use harness::{Cluster, PROMPT, over, promptly};
+use harness::{Cluster, LONG_TTL, PROMPT, Server, over, promptly, until};
 use redlock_quorum::{Guard, Redlock, RedlockBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -127,11 +127,10 @@ fn guards_of_a_stalled_server_do_not_block_the_exit() {
 }
 
 /// If the socket were closed during the stall, the first replies would reset it, and the server would drop the other releases.
-#[test]
-fn guards_are_released_if_the_server_stalls_briefly_at_the_exit() {
+fn assert_exit_outlasts_a_stall(start: impl Future<Output = (Cluster, RedlockBuilder)>) {
     const STALL: Duration = Duration::from_millis(600);
     let [servers, runtime] = [(); 2].map(|()| Runtime::new().expect("a runtime"));
-    let (mut cluster, builder) = servers.block_on(tcp());
+    let (mut cluster, builder) = servers.block_on(start);
     let redlock = runtime.block_on(builder.connect()).expect("reachable");
     let guards = acquire(&runtime, &redlock, 100);
     cluster.servers[0].stop();
@@ -140,6 +139,71 @@ fn guards_are_released_if_the_server_stalls_briefly_at_the_exit() {
     cluster.servers[0].cont();
     exit.join().expect("no panic");
     servers.block_on(cluster.assert_nothing_left());
+}
+
+#[test]
+fn guards_are_released_if_the_server_stalls_briefly_at_the_exit() {
+    assert_exit_outlasts_a_stall(tcp());
+}
+
+#[cfg(feature = "tls")]
+#[test]
+fn guards_are_released_if_a_tls_server_stalls_briefly_at_the_exit() {
+    assert_exit_outlasts_a_stall(crate::servers::tls::server_and_builder());
+}
+
+#[test]
+fn guards_are_released_if_the_server_is_paused_at_the_exit() {
+    let servers = Runtime::new().expect("a runtime");
+    let (cluster, builder) = servers.block_on(tcp());
+    for mode in ["WRITE", "ALL"] {
+        let runtime = Runtime::new().expect("a runtime");
+        let redlock = runtime.block_on(builder.clone().connect()).expect("reachable");
+        let guards = acquire(&runtime, &redlock, 10);
+        servers.block_on(cluster.servers[0].type_in::<()>(&format!("CLIENT PAUSE 500 {mode}")));
+        drop((runtime, guards, redlock));
+        servers.block_on(cluster.assert_nothing_left());
+    }
+}
+
+/// Exits while `FAILOVER` waits for a stopped replica. Calls `finish` with the master and the replica once the release is held back.
+fn exit_during_failover(finish: impl AsyncFnOnce(&Cluster, &mut Server)) {
+    let [servers, runtime] = [(); 2].map(|()| Runtime::new().expect("a runtime"));
+    let (cluster, builder) = servers.block_on(tcp());
+    let master = &cluster.servers[0];
+    let mut replica = servers.block_on(Server::start());
+    servers.block_on(replica.follow(master));
+    let is_online = async || master.info("replication", "slave0").await.contains("state=online");
+    servers.block_on(until("the replica is online", is_online));
+    replica.stop();
+    let redlock = runtime.block_on(builder.connect()).expect("reachable");
+    let guards = acquire(&runtime, &redlock, 1);
+    servers.block_on(async {
+        master.type_in::<()>("FAILOVER").await;
+        let exit = std::thread::spawn(move || drop((runtime, guards, redlock)));
+        until("the release waits", async || master.info("clients", "blocked_clients").await == "1").await;
+        finish(&cluster, &mut replica).await;
+        until("the exit", async || exit.is_finished()).await;
+        exit.join().expect("no panic");
+    });
+}
+
+#[test]
+fn exit_during_an_aborted_failover_releases_the_lock() {
+    exit_during_failover(async |cluster, _| {
+        cluster.servers[0].type_in::<()>("FAILOVER ABORT").await;
+        cluster.assert_nothing_left().await;
+    });
+}
+
+/// The former master refuses the release, and no runtime is left to connect to the new one.
+#[test]
+fn exit_during_a_completed_failover_leaves_the_lock_to_expire() {
+    exit_during_failover(async |_, replica| {
+        replica.cont();
+        until("the promotion", async || replica.info("replication", "role").await == "master").await;
+        assert!(replica.expiry("redlock:0").await.is_some_and(|left| left <= LONG_TTL));
+    });
 }
 
 /// The exit does not wait for a client in a `static`, and the server executes only the releases in its next reads.
