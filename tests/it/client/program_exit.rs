@@ -226,6 +226,31 @@ fn last_releases_are_short_and_need_no_loaded_script() {
     assert!((1..ONE_READ_OF_THE_SERVER).contains(&sent), "{sent} bytes");
 }
 
+#[test]
+fn releases_in_flight_at_the_exit_need_no_loaded_script() {
+    let servers = Runtime::new().expect("a runtime");
+    let cluster = servers.block_on(Cluster::start(1));
+    let server = &cluster.servers[0];
+    // One release, and a batch.
+    for count in [1, 10] {
+        let runtime = crate::common::new_runtime();
+        let redlock = runtime.block_on(cluster.redlock());
+        let guards = acquire(&runtime, &redlock, count);
+        runtime.block_on(async {
+            server.type_in::<()>("SCRIPT FLUSH").await;
+            server.pause_writes(PROMPT).await;
+            drop(guards);
+            harness::until("a release waits", async || {
+                server.info("clients", "blocked_clients").await != "0"
+            })
+            .await;
+        });
+        drop(runtime);
+        servers.block_on(server.type_in::<()>("CLIENT UNPAUSE"));
+        servers.block_on(cluster.assert_nothing_left());
+    }
+}
+
 /// When a process ends, `main` returns, and its runtime drops all tasks in any order.
 #[test]
 fn guard_dropped_with_its_runtime_is_released() {
