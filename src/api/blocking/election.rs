@@ -224,17 +224,16 @@ impl Leadership {
     fn run<T>(mut self, owner: Owner, lead: impl FnOnce(&Self) -> T) -> (HoldEnd, T) {
         self.leadership.as_mut().expect("only its end takes it").guard.owner = owner;
         let value = lead(&self);
-        (self.end().expect("only its end takes it"), value)
-    }
-
-    fn end(&mut self) -> Option<HoldEnd> {
-        Some(self.thread.run(self.leadership.take()?.into_guard().end()))
+        let guard = self.leadership.take().expect("only its end takes it").into_guard();
+        (self.thread.run(guard.end()), value)
     }
 }
 
 impl Drop for Leadership {
     fn drop(&mut self) {
-        self.end();
+        if let Some(leadership) = self.leadership.take() {
+            self.thread.run(leadership.into_guard().end_in_drop());
+        }
     }
 }
 

@@ -29,7 +29,8 @@ pub(crate) trait Runs: Sized {
 }
 
 /// A held lock, released when it is dropped. The drop waits until a majority of the nodes has answered, at most for
-/// [about 2 s](crate::RedlockBuilder::node_timeout) by default.
+/// [about 2 s](crate::RedlockBuilder::node_timeout) by default. After such a timeout, further drops only send their releases, until a
+/// majority has replied. So many guards delay an exit about as long as one.
 #[must_use = "a guard that is dropped immediately releases the lock"]
 pub struct Guard {
     /// `None` after the release.
@@ -148,7 +149,7 @@ impl Runs for Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if let Some(guard) = self.guard.take() {
-            self.thread.run(guard.end());
+            self.thread.run(guard.end_in_drop());
         }
     }
 }

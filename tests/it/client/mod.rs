@@ -5,6 +5,8 @@ mod blocking;
 mod cancellation;
 mod dropped_guards;
 mod errors;
+#[cfg(feature = "blocking")]
+mod exit_waits;
 mod getting_started;
 mod input_limits;
 mod logging;

@@ -1,0 +1,47 @@
+//! How long the drops of many guards wait for servers that hang.
+
+use std::time::Instant;
+
+use harness::Cluster;
+use tokio::runtime::Runtime;
+
+use crate::common::{acquired, ms, secs};
+
+#[test]
+fn blocking_drops_wait_once_for_each_hang_of_a_quorum() {
+    let servers = Runtime::new().expect("a runtime");
+    let mut cluster = servers.block_on(Cluster::start(3));
+    // With this ttl, the last drop comes before the client disconnects the silent minority.
+    let redlock = cluster.builder().ttl(secs(8)).connect_blocking().expect("reachable");
+    let acquire = |number: usize| redlock.mutex(number.to_string()).acquire().expect("free");
+    let mut guards: Vec<_> = (0..10).map(acquire).collect();
+    let last = guards.pop();
+    cluster.servers[0].stop();
+    cluster.servers[1].stop();
+    drop(guards.pop());
+    let start = Instant::now();
+    drop(guards);
+    assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
+
+    // A minority still owes its reply to the first release.
+    cluster.servers[1].cont();
+    redlock.mutex("0").inspect().expect("a quorum");
+    servers.block_on(cluster.servers[1].pause_writes(ms(300)));
+    drop(last);
+    assert_eq!(servers.block_on(cluster.servers[1].keys()), [""; 0]);
+}
+
+#[test]
+fn drops_with_an_own_thread_wait_once_for_a_hung_server() {
+    let servers = Runtime::new().expect("a runtime");
+    let mut cluster = servers.block_on(Cluster::start(1));
+    let redlock = servers.block_on(cluster.builder().own_thread(true).connect()).expect("reachable");
+    let acquire = |number: usize| servers.block_on(acquired(redlock.mutex(number.to_string())));
+    let guards: Vec<_> = (0..50).map(acquire).collect();
+    cluster.servers[0].stop();
+    let start = Instant::now();
+    drop(guards);
+    assert!(start.elapsed() < secs(5), "{:?}", start.elapsed());
+    cluster.servers[0].cont();
+    servers.block_on(cluster.assert_nothing_left());
+}
