@@ -1,6 +1,7 @@
 //! Locks while nodes, networks or processes fail.
 
 mod clocks;
+mod closed_connections;
 mod data_loss;
 mod error_replies;
 mod holder_process;

@@ -1,0 +1,64 @@
+//! Tries on connections that were closed while the process was frozen. A runtime without threads is frozen between its calls.
+
+use harness::proxy::{Direction, Proxy};
+use harness::{Cluster, over, promptly, until};
+use redlock_quorum::{AcquireError, AnyLock};
+use tokio::runtime::Runtime;
+
+use crate::common::{all_vote, connected, new_runtime, tried};
+
+#[test]
+fn first_try_after_a_thaw_gets_each_kind_of_lock() {
+    let servers = Runtime::new().expect("a runtime");
+    let function = new_runtime();
+    for nodes in [1, 3] {
+        let cluster = servers.block_on(Cluster::start(nodes));
+        let redlock = function.block_on(cluster.redlock());
+        function.block_on(redlock.bootstrap()).expect("all nodes reply");
+        let locks: [AnyLock; 6] = [
+            redlock.mutex("a").into(),
+            redlock.fenced_mutex("b").into(),
+            redlock.mutex_all(["c", "d"]).into(),
+            redlock.semaphore("e", 2).into(),
+            redlock.rwlock("f").read().into(),
+            redlock.rwlock("g").write().into(),
+        ];
+        for lock in locks {
+            function.block_on(all_vote(&redlock));
+            for server in &cluster.servers {
+                servers.block_on(server.kill_clients());
+            }
+            let result = function.block_on(lock.try_run(async |_| ()));
+            assert!(matches!(result, Ok(Some(()))), "{nodes} nodes, {lock:?}: {result:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn try_whose_reply_is_lost_gets_the_lock_with_a_new_value() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let proxy = Proxy::before(server.port()).await;
+    let redlock = connected(over([proxy.address()])).await;
+    proxy.swallow([Direction::ToClient]);
+    let (guard, first) = tokio::join!(tried(redlock.mutex("a")), async {
+        until("the first SET", async || server.value("redlock:a").await.is_some()).await;
+        let first = server.value("redlock:a").await;
+        proxy.reset();
+        proxy.heal();
+        first
+    });
+    let second = server.value("redlock:a").await;
+    assert!(guard.is_some() && second.is_some() && second != first, "{first:?}, {second:?}");
+}
+
+#[tokio::test]
+async fn try_fails_at_once_if_the_reconnect_is_refused() {
+    let mut cluster = Cluster::start(1).await;
+    let redlock = connected(cluster.builder().connect_timeout(harness::PROMPT * 2)).await;
+    cluster.servers[0].kill();
+    for _ in 0..2 {
+        let result = promptly(redlock.mutex("a").try_acquire()).await;
+        assert!(matches!(result, Err(AcquireError::NoQuorum(_))), "{result:?}");
+    }
+}
