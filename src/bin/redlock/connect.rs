@@ -7,7 +7,10 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures::future::join;
-use redlock_quorum::{ConnectError, Diagnosis, NodeDiagnosis, Redlock, RedlockBuilder, Severity};
+use redlock_quorum::{
+    ConnectError, Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, RedlockBuilder, Report,
+    Severity,
+};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::ProgramOptions;
@@ -125,6 +128,25 @@ async fn attempt(builder: &RedlockBuilder, verbose: bool) -> Result<Redlock, Con
         result = builder.clone().connect() => result,
         never = explain, if verbose => never,
     }
+}
+
+/// Asks the servers. If too few can vote yet, says so, waits for them, and asks once more. Without `INFO`, each new client finds them so.
+pub(crate) async fn ask_voters<T>(ask: impl AsyncFn() -> Result<T, InspectError>) -> Result<T, InspectError> {
+    let result = ask().await;
+    let Err(InspectError::NoQuorum(report)) = &result else { return result };
+    let Some(wait) = time_to_enough_votes(report) else { return result };
+    warn(format_args!("waits {wait:.1?}, because too few servers can vote yet: {report}"));
+    // The other servers were connected a moment later, and should be in the answer, too.
+    sleep(wait + PAUSE).await;
+    ask().await
+}
+
+/// Returns `None` if waiting is not enough.
+fn time_to_enough_votes(report: &Report) -> Option<Duration> {
+    let voting = report.nodes().len() - report.unknown();
+    let mut ready_in: Vec<_> = report.nodes().iter().filter_map(NodeReport::ready_in).collect();
+    ready_in.sort_unstable();
+    ready_in.get(report.majority().checked_sub(voting + 1)?).copied()
 }
 
 /// How long a command waits for a lock before it tells problems of the servers, and how often it looks again.

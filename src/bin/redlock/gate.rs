@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use redlock_quorum::{Inspection, Mutex, Redlock};
+use redlock_quorum::{InspectError, Inspection, Mutex, Redlock};
 use serde_json::Value;
 
 use crate::messages::printable;
@@ -19,6 +19,11 @@ impl Gate {
         let lock = redlock.mutex(lock_names::gate(name));
         let state = lock.inspect().await.ok()?;
         matches!(state.metadata(), Some("read" | "write")).then_some(Gate { lock, state })
+    }
+
+    /// Returns `false` if the holder has left since [`find`](Self::find).
+    pub(crate) async fn has_same_holder(&self) -> Result<bool, InspectError> {
+        Ok(self.lock.inspect().await?.value() == self.state.value())
     }
 
     /// Its `metadata` is `read` or `write`.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use redlock_quorum::{ListedLock, Redlock};
 use serde_json::{Value, json};
 
+use crate::connect::ask_voters;
 use crate::messages::{hex_if_binary, print, print_json, printable, shell_word, warn};
 use crate::related::{Candidate, Related};
 use crate::settings::ConnectionOptions;
@@ -20,7 +21,7 @@ pub(crate) async fn list(
     limit: usize,
     as_json: bool,
 ) -> Result<ExitCode, CommandError> {
-    let list = redlock.locks(prefix, limit).await?;
+    let list = ask_voters(async || redlock.locks(prefix, limit).await).await?;
     if as_json {
         let locks: Vec<_> = list.locks().iter().map(lock_as_json).collect();
         print_json(&json!({ "is_complete": list.is_complete(), "locks": locks }));

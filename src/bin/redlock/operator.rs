@@ -10,7 +10,7 @@ use redlock_quorum::Redlock;
 use crate::CommandError;
 use crate::gate::Gate;
 use crate::jobs::job_of;
-use crate::messages::{print, printable};
+use crate::messages::{print, printable, warn};
 use crate::related::{self, Candidate, Related};
 use crate::settings::ConnectionOptions;
 
@@ -58,11 +58,19 @@ pub(crate) async fn release(
     if !yes && !confirms(&format!("{warning}Delete {shown}?"))? {
         return Ok(ExitCode::FAILURE);
     }
+    // The question can have taken long.
+    let present = mutex.inspect().await?;
+    if present.value() != found.value() {
+        warn(format_args!("nothing is deleted, because {shown} has changed meanwhile: {present}"));
+        return Ok(ExitCode::FAILURE);
+    }
     if is_locked {
         mutex.force_release().await?;
         print(format_args!("the lock {shown} is deleted"));
     }
-    if let Some(gate) = gate {
+    if let Some(gate) = gate
+        && gate.has_same_holder().await?
+    {
         gate.lock.force_release().await?;
         print(format_args!("the turn for {shown} is free"));
     }

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use redlock_quorum::{Redlock, Semaphore};
 
+use crate::connect::ask_voters;
 use crate::gate::Gate;
 use crate::messages::{print, print_json, printable, warn};
 use crate::status::named_state_as_json;
@@ -26,7 +27,7 @@ pub(crate) async fn status(
     name: &[u8],
     as_json: bool,
 ) -> Result<ExitCode, CommandError> {
-    let permits = semaphore.inspect().await?;
+    let permits = ask_voters(async || semaphore.inspect().await).await?;
     if as_json {
         let state = |(permit, number)| named_state_as_json(&lock_names::permit(name, number), permit, None);
         print_json(&permits.iter().zip(1..).map(state).collect());

@@ -8,6 +8,7 @@ use futures::future::join;
 use redlock_quorum::{InspectError, Inspection, JobStatus, Redlock};
 use serde_json::{Value, json};
 
+use crate::connect::ask_voters;
 use crate::gate::Gate;
 use crate::jobs::{done_since, job_of, period_number};
 use crate::messages::{hex_if_binary, print, print_json, shell_word};
@@ -48,7 +49,7 @@ pub(crate) async fn status(
     as_json: bool,
 ) -> Result<ExitCode, CommandError> {
     let (lock, candidates) = question.locks(name)?;
-    let (state, job) = inspect(redlock, &lock).await?;
+    let (state, job) = ask_voters(async || inspect(redlock, &lock).await).await?;
     let (gate, related) = join(Gate::find(redlock, &lock), Related::find(redlock, candidates)).await;
     if as_json {
         let mut shown = named_state_as_json(&lock, &state, job.as_ref());

@@ -114,17 +114,9 @@ async fn verbose_command_says_why_it_waits_for_a_new_server() {
 async fn missing_info_permission_is_named_as_the_cause() {
     let cluster = Cluster::start(1).await;
     cluster.servers[0].type_in::<()>("ACL SETUSER default -info").await;
-    for (line, start) in [
-        ("list", "too few nodes can vote yet"),
-        ("status a", "too few nodes can vote yet"),
-        ("run a --fenced -n -- true", "the lock cannot be acquired, and trying again does not help"),
-    ] {
-        let (code, _, error) = run(&cluster, &line.split(' ').collect::<Vec<_>>()).await;
-        assert!(
-            code == 125 && error.contains(start) && error.contains("INFO is forbidden"),
-            "{line}: {error}"
-        );
-    }
+    let (code, _, error) = run(&cluster, &["run", "a", "--fenced", "-n", "--", "true"]).await;
+    assert!(error.contains("the lock cannot be acquired, and trying again does not help"), "{error}");
+    assert!(code == 125 && error.contains("INFO is forbidden"), "{error}");
 }
 
 #[tokio::test]

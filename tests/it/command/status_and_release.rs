@@ -1,8 +1,13 @@
 //! `redlock status` and `release`.
 
-use harness::{Cluster, promptly};
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
 
-use super::run;
+use futures::future::join_all;
+use harness::{Cluster, promptly};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
+
+use super::{on_thread, output_of, redlock, run};
 
 #[tokio::test]
 async fn finished_job_is_shown_and_runs_again_after_its_release() {
@@ -70,4 +75,47 @@ async fn release_deletes_a_lock_and_status_shows_its_holder() {
     promptly(guard.lost()).await;
     let (code, output, _) = run(&cluster, &["release", "job", "--yes"]).await;
     assert!(code == 0 && !output.contains("deleted"), "{output}");
+}
+
+#[tokio::test]
+async fn lock_is_shown_and_released_without_info() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let client = cluster.builder().holder("worker-1").connect().await.expect("a node");
+    let guard = client.mutex("job").acquire().await.expect("free");
+    let _permit = client.semaphore("exports", 2).acquire().await.expect("free");
+    server.type_in::<()>("ACL SETUSER default -info").await;
+    // Longer than `connect` waits.
+    let settings = format!("nodes = {:?}\nmax_ttl = \"5s\"\nttl = \"5s\"\n", server.address());
+    std::fs::write(server.directory().join("redlock.toml"), settings).expect("a file");
+    join_all(["list", "status job", "status exports --at-most 2"].map(async |line| {
+        let (code, output, error) = run(&cluster, &line.split(' ').collect::<Vec<_>>()).await;
+        assert!(code == 0 && output.contains("worker-1"), "{line}: {output}{error}");
+        assert!(error.contains("waits ") && error.contains("INFO is forbidden"), "{line}: {error}");
+    }))
+    .await;
+    let (code, _, error) = run(&cluster, &["release", "job", "--yes"]).await;
+    assert!(code == 0 && error.is_empty(), "{error}");
+    promptly(guard.lost()).await;
+}
+
+#[tokio::test]
+async fn release_spares_a_successor_that_came_during_the_question() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    server.set("redlock:job", "stuck").await;
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY;
+    let mut keyboard = std::fs::File::from(openpt(flags).expect("a terminal"));
+    unlockpt(&keyboard).expect("our terminal");
+    let mut command = redlock(&cluster);
+    command.args(["release", "job"]).stdin(ioctl_tiocgptpeer(&keyboard, flags).expect("its other side"));
+    let mut release = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
+    let mut screen = BufReader::new(release.stdout.take().expect("a pipe"));
+    let _screen = on_thread(move || screen.skip_until(b'?').map(|_| screen)).await.expect("the question");
+    server.set("redlock:job", "successor").await;
+    keyboard.write_all(b"y\n").expect("an open terminal");
+    let output = output_of(release).await;
+    assert_eq!(server.value("redlock:job").await.as_deref(), Some("successor"));
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && error.contains("nothing is deleted"), "{error}");
 }
