@@ -173,7 +173,7 @@ pub(crate) async fn explain<T>(
             }
             sleep(SILENT_FOR).await;
         }
-        pending().await
+        pending::<()>().await;
     };
     let start = async {
         let explained = explain_start(redlock, program.verbose);

@@ -81,7 +81,7 @@ async fn random_past(nodes: &MemoryNodes, count: usize, random: &mut StdRng, aft
     majority.iter().for_each(|node| nodes.start(*node));
 }
 
-fn each_history(check: impl AsyncFn(Kind, &MemoryNodes, usize, &mut StdRng) -> bool) {
+fn each_history(check: &impl AsyncFn(Kind, &MemoryNodes, usize, &mut StdRng) -> bool) {
     for seed in seeds(sized(20, 1_000)) {
         for kind in KINDS {
             in_paused_time(async {
@@ -99,7 +99,7 @@ fn each_history(check: impl AsyncFn(Kind, &MemoryNodes, usize, &mut StdRng) -> b
 /// Guarantee: Recovery
 #[test]
 fn running_clients_get_each_lock_from_any_majority() {
-    each_history(async |kind, nodes, count, random| {
+    each_history(&async |kind, nodes, count, random| {
         let has_held = tokio::sync::Notify::new();
         let compete = async |client: Redlock| loop {
             if kind.hold(&client, true, ms(500)).await {
@@ -124,7 +124,7 @@ fn running_clients_get_each_lock_from_any_majority() {
 /// Guarantee: Recovery
 #[test]
 fn short_lived_clients_get_each_lock_from_any_majority() {
-    each_history(async |kind, nodes, count, random| {
+    each_history(&async |kind, nodes, count, random| {
         random_past(nodes, count, random, async || _ = kind.run_script(nodes).await).await;
         let scripts = async {
             tokio::join!(kind.run_script(nodes), sleep(secs(12)));
