@@ -413,3 +413,12 @@ async fn job_with_references_and_a_boxed_error_can_be_spawned() {
     });
     assert!(task.await.expect("no panic"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn job_with_a_timeout_of_zero_waits_for_a_distant_node() {
+    let nodes = MemoryNodes::new(1);
+    nodes.delay(0, Duration::from_millis(300));
+    let job = nodes.redlock().once("a").slot("1").acquire_timeout(Duration::ZERO);
+    let outcome = job.run(async |_| ()).await;
+    assert!(matches!(outcome, Ok(Once::Ran(()))), "{outcome:?}");
+}
