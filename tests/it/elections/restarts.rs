@@ -190,3 +190,16 @@ async fn captured_node_stays_so_with_wait_for_all() {
     sleep(MINUTE).await;
     assert_eq!(client.diagnose().await.voting_for_elections(), Some(2));
 }
+
+/// Guarantee: Recovery
+#[tokio::test(start_paused = true)]
+async fn clients_that_stay_for_a_second_recover_beside_a_hung_node() {
+    let nodes = used_nodes(3).await;
+    nodes.stall(2);
+    nodes.restart(0);
+    let script =
+        async || nodes.redlock().fenced_mutex("a").acquire_timeout(secs(1)).acquire().await.map(drop);
+    script().await.expect_err("the wait begins");
+    sleep(secs(10)).await;
+    script().await.expect("the wait is over");
+}
