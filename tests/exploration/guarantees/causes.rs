@@ -19,7 +19,7 @@ enum Cause {
     RemoteHolder,
     LocalHolder,
     Restart,
-    /// Fenced locks need all nodes once.
+    /// The other nodes wait as after a restart.
     NewNamespaceWithNodeDown,
 }
 
@@ -39,7 +39,7 @@ fn queued_callers_report_the_true_cause() {
         for kind in [Kind::Mutex, Kind::Fenced, Kind::Set, Kind::Semaphore] {
             for cause in CAUSES {
                 let is_possible = match cause {
-                    Cause::NewNamespaceWithNodeDown => kind == Kind::Fenced,
+                    Cause::NewNamespaceWithNodeDown => kind == Kind::Fenced && nodes > 2,
                     // If all nodes restart, they look new.
                     Cause::Restart => nodes > 2,
                     _ => true,
@@ -118,15 +118,11 @@ async fn call(process: &Process, kind: Kind, cause: Cause) -> Option<Duration> {
         }
         (Err(AcquireError::Held(held)), Cause::RemoteHolder) => held.holder() == Some("holder"),
         (Err(AcquireError::Held(held)), Cause::LocalHolder) => held.is_local(),
-        (Err(AcquireError::NotReady { ready_in, .. }), Cause::Restart) => {
+        (Err(AcquireError::NotReady { ready_in, .. }), Cause::Restart | Cause::NewNamespaceWithNodeDown) => {
             return Some(process.elapsed() + *ready_in);
         }
         (Err(error @ AcquireError::NoQuorum(_)), Cause::NodesDown | Cause::NodesHang) => {
             !error.to_string().contains("restart")
-        }
-        (Err(error @ AcquireError::NoQuorum(report)), Cause::NewNamespaceWithNodeDown) => {
-            error.to_string().contains("memory-0")
-                && report.nodes().iter().all(|node| node.ready_in().is_none())
         }
         _ => false,
     };
