@@ -149,3 +149,20 @@ fn acquire_after_the_clients_runtime_ended_fails_at_once() {
     }
     drop(cluster);
 }
+
+/// A task that never yields cannot be aborted, and the drop of its runtime would hang.
+#[test]
+fn retries_on_an_ended_client_still_yield() {
+    let ended = new_runtime().block_on(Redlock::connect("memory://")).expect("valid settings");
+    new_runtime().block_on(async {
+        let closed = MemoryNodes::new(1).redlock();
+        closed.shutdown(ms(0)).await;
+        for client in [ended, closed] {
+            let other_task = tokio::spawn(async {});
+            for _ in 0..1_000 {
+                client.mutex("a").acquire().await.expect_err("it has ended");
+            }
+            assert!(other_task.is_finished(), "{client:?}");
+        }
+    });
+}
