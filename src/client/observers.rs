@@ -10,7 +10,7 @@ use futures::FutureExt;
 use tokio::sync::Notify;
 
 use crate::protocol::wire::Key;
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 /// The observers of one client. Each is listed under the key of the lock, and under that of the proclamation.
 #[derive(Default)]

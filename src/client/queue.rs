@@ -17,7 +17,7 @@ use crate::client::context::ClientContext;
 use crate::protocol::time::Instant;
 use crate::protocol::turns::{IdleTurns, SHORT_YIELD, Turns};
 use crate::protocol::wire::Key;
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 /// One lane: a queue for each key. The callers in a queue share an `S`, until none of them waits or has the turn.
 pub(crate) struct Queues<S> {

@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, watch};
 
-use crate::clock::{Clock, sleep_until};
 use crate::protocol::claim::WakeTime;
 use crate::protocol::time::Instant;
-use crate::sync::lock;
+use crate::system::clock::{Clock, sleep_until};
+use crate::system::sync::lock;
 
 /// The number of entries that are woken before the task yields.
 const MOST_AT_ONCE: usize = 64;

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::client::context::ClientContext;
-use crate::clock::sleep_until;
 use crate::protocol::time::Instant;
-use crate::sync::lock;
+use crate::system::clock::sleep_until;
+use crate::system::sync::lock;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 

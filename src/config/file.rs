@@ -101,7 +101,7 @@ fn read_node<E: Error>(node: &Value) -> Result<NodeConfig, E> {
         /// A bundle of all public certificate authorities has about 200 KiB.
         const MAX_PEM_FILE: usize = 16 * 1024 * 1024;
         let pem = |name: &str, path: &str| {
-            crate::system::read_file(path.as_ref(), MAX_PEM_FILE)
+            crate::system::calls::read_file(path.as_ref(), MAX_PEM_FILE)
                 .map_err(|error| E::custom(format_args!("{name} {path:?}: {error}")))
         };
         if let Some(path) = find("ca_certificate") {

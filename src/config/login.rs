@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant as Timer, timeout_at};
 
 use crate::protocol::text::{SettingsError, printable};
-use crate::system::{on_thread, read_file};
+use crate::system::calls::{on_thread, read_file};
 
 /// The limit in bytes for a user name, a password and a password file. The tokens of cloud services have a few kilobytes.
 const MAX_LOGIN: usize = 64 * 1024;

@@ -293,7 +293,7 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::random;
+    use crate::tests::random;
 
     /// One letter per node: `d`eleted, `m`issing, `f`oreign, `?` silent, `.` pending.
     fn outcome(nodes: &str) -> Option<ReleaseOutcome> {

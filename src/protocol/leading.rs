@@ -89,7 +89,7 @@ mod tests {
     use crate::protocol::round::RoundId;
     use crate::protocol::time::Instant;
     use crate::protocol::wire::{LeaseId, NodeAnswer, ProclamationParts, Signature, Unknown};
-    use crate::random;
+    use crate::tests::random;
 
     fn value(letter: char) -> Value {
         Value::new(LeaseId(letter as u128), &Signature::new("host", None))

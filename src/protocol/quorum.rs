@@ -105,7 +105,7 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::random;
+    use crate::tests::random;
 
     #[test]
     fn majority_is_more_than_half_of_the_nodes() {

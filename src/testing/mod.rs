@@ -26,13 +26,13 @@ pub use self::processes::{
 };
 use crate::api::builder::RedlockBuilder;
 use crate::api::redlock::Redlock;
-use crate::entropy::Entropy;
 use crate::node::memory::{ClientNumber, Host, MemoryGroup, MemoryNode};
 pub use crate::node::memory::{Partition, Skew};
 use crate::protocol::settings::DEFAULT_NAMESPACE;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Key, Signature, Value};
-use crate::sync::lock;
+use crate::system::entropy::Entropy;
+use crate::system::sync::lock;
 
 /// Simulated Redis servers in memory, for tests. They can crash, hang, answer late or lose data.
 ///

@@ -14,7 +14,7 @@ use crate::error::{
     AcquireError, InspectError, LossCause, ProclaimError, ReleaseError, RunError, SettingsError,
 };
 use crate::protocol::fencing::token::FencingToken;
-use crate::thread::BackgroundThread;
+use crate::system::thread::BackgroundThread;
 
 /// An election with at most one leader at a time. See [`Election`](crate::Election).
 ///

@@ -13,7 +13,7 @@ use crate::api::lock::run::HoldEnd;
 use crate::error::{ExtendError, LossCause, ReleaseError, ValidityError};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
-use crate::thread::BackgroundThread;
+use crate::system::thread::BackgroundThread;
 
 /// A value that owns a guard, and is lent to the work of `run`.
 pub(crate) trait Runs: Sized {

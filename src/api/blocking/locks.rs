@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::api::lock::kind::Kind;
 use crate::client::request::LockRequest;
-use crate::thread::BackgroundThread;
+use crate::system::thread::BackgroundThread;
 
 /// Wraps the async kinds of the same names.
 macro_rules! locks {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::api::blocking::guard::{FencedGuard, Guard};
 use crate::api::blocking::locks::{FencedMutex, Mutex};
 use crate::error::AcquireError;
-use crate::thread::BackgroundThread;
+use crate::system::thread::BackgroundThread;
 
 /// Any number of readers, or one writer. See [`RwLock`](crate::RwLock).
 ///

@@ -8,7 +8,6 @@ use crate::api::election::name;
 use crate::client::Client;
 use crate::client::context::ClientContext;
 use crate::client::observers::Subscription;
-use crate::clock::sleep_until;
 use crate::error::InspectError;
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::leading::Reading;
@@ -17,6 +16,7 @@ use crate::protocol::settings::LockConfig;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, Key, Proclamation, Value};
+use crate::system::clock::sleep_until;
 
 /// Without a leader, the observer first asks after this pause. Each further pause is twice as long, up to the poll interval.
 const SOONEST: Duration = Duration::from_millis(10);

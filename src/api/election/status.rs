@@ -5,11 +5,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::api::lock::handle::LockHandle;
-use crate::clock::Clock;
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
-use crate::sync::lock;
+use crate::system::clock::Clock;
+use crate::system::sync::lock;
 
 /// The state of a candidate, for example for a health endpoint. Returned by [`Election::status`](crate::Election::status).
 ///

@@ -12,11 +12,11 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use crate::api::lock::inspect::{Inspection, no_quorum};
 use crate::client::Client;
 use crate::client::context::ClientContext;
-use crate::clock::sleep_until;
 use crate::error::{InspectError, SettingsError};
 use crate::protocol::round::Round;
 use crate::protocol::settings::{LockConfig, check_namespace, check_resource};
 use crate::protocol::wire::{Answer, Command, Key, KeyState, NodeIndex, Refusal, Unknown};
+use crate::system::clock::sleep_until;
 
 /// The default `node_timeout` is too short for an overloaded machine, which is when operators need the list.
 const MIN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::clock::Clock;
 use crate::error::SettingsError;
 use crate::protocol::once::Lifetime;
 use crate::protocol::time::{Instant, Ttl};
+use crate::system::clock::Clock;
 
 /// Schedules usually start at full minutes. Slots change half a minute earlier, so the clocks of two machines can differ by almost 30 s.
 const LARGEST_CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);

@@ -7,7 +7,7 @@ use crate::client::claim::{ActiveClaim, State};
 use crate::error::AcquireError;
 use crate::protocol::event::{AcquireFailure, Action, FailureReason, Notice};
 use crate::protocol::time::Instant;
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 impl ActiveClaim {
     /// Must be called after each event until the lock is acquired, and before the turn passes to the next caller.

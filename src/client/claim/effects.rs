@@ -6,7 +6,7 @@ use crate::client::claim::{ActiveClaim, Effects, Purpose};
 use crate::node::backend::Observed;
 use crate::protocol::event::{Loss, ReleaseOutcome};
 use crate::protocol::settings::Renewal;
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 impl ActiveClaim {
     pub(super) fn run(&self, Effects { wakes_callers, ends_hold, position, to_log, deliveries }: Effects) {

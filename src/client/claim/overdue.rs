@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::client::claim::ActiveClaim;
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 impl ActiveClaim {
     /// Waits for `release` on behalf of a drop. While an earlier release is overdue, only starts it.

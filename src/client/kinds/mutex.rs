@@ -10,7 +10,6 @@ use crate::client::claim::won::WonLock;
 use crate::client::claim::{ActiveClaim, CheckedLock, Purpose};
 use crate::client::queue::Position;
 use crate::client::request::LockRequest;
-use crate::clock::sleep_until;
 use crate::error::AcquireError;
 use crate::node::backend::Observed;
 use crate::protocol::claim::Claim;
@@ -18,6 +17,7 @@ use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::event::{AcquireFailure, FailureReason};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::Command;
+use crate::system::clock::sleep_until;
 
 /// Unless the quorum is slow, a claim that is polled has its first result within this number of node timeouts: four to prepare a new
 /// namespace, one for the attempt, and one to find the holder.
@@ -191,7 +191,7 @@ mod tests {
     use futures::FutureExt;
 
     use crate::protocol::time::Instant;
-    use crate::sync::lock;
+    use crate::system::sync::lock;
     use crate::testing::MemoryNodes;
     use crate::{AcquireError, Mutex};
 

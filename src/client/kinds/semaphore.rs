@@ -28,7 +28,7 @@ use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::round::Round;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command, Key};
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 /// If the nodes show free permits, but another client is faster, the call tries again. In a burst, fewer permits are free each time, so that
 /// ends by itself. After this many tries without such progress, the call treats all permits as held.

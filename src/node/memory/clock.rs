@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::clock::RuntimeClock;
 use crate::protocol::time::Instant;
+use crate::system::clock::RuntimeClock;
 
 /// A wrong clock: see [`MemoryNodes::skew`](crate::testing::MemoryNodes::skew).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::clock::Clock;
 use crate::node::backend::{LockObserver, Observed};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, NodeIndex};
+use crate::system::clock::Clock;
 
 /// The number of a client, in the order in which the clients connected.
 pub(crate) type ClientNumber = usize;

@@ -13,14 +13,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 
 use self::server::MemoryConnection;
-use crate::clock::{Clock, RuntimeClock};
 use crate::config::client::ClientConfig;
-use crate::entropy::SeededEntropy;
 use crate::error::ConnectError;
 use crate::node::backend::{Backend, Environment, Started, current_runtime, voters};
 use crate::node::{Node, NodeEvents};
 use crate::protocol::time::Instant;
-use crate::sync::lock;
+use crate::system::clock::{Clock, RuntimeClock};
+use crate::system::entropy::SeededEntropy;
+use crate::system::sync::lock;
 
 mod clock;
 mod host;

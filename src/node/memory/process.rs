@@ -10,18 +10,18 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::sweeper::Sweeper;
-use crate::clock::{Clock, SystemClock};
 use crate::config::address::MEMORY;
 use crate::config::client::ClientConfig;
-use crate::entropy::SystemEntropy;
-use crate::entropy::unique;
 use crate::error::ConnectError;
 use crate::node::backend::{Backend, Environment, Started, holder_of, runtime_of};
 use crate::node::{Deliveries, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
 use crate::protocol::store::{Messenger, Store};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command, Key, Refusal, Unknown, Value, Waiter};
-use crate::sync::lock;
+use crate::system::clock::{Clock, SystemClock};
+use crate::system::entropy::SystemEntropy;
+use crate::system::entropy::unique;
+use crate::system::sync::lock;
 
 static SHARED: LazyLock<Mutex<Shared>> = LazyLock::new(|| {
     Mutex::new(Shared {

@@ -11,7 +11,7 @@ use super::codec::is_unknown_command;
 use crate::node::{Listener, NodeEvents, Watcher};
 use crate::protocol::round::RoundId;
 use crate::protocol::wire::{Answer, HashTag, Key, NodeAnswer, NodeIndex, Refusal, Value, Waiter};
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 /// Notifications from one server. Kept over reconnects.
 pub(super) struct Notifications {

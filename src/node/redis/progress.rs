@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 /// The step that began last, in words. Clones share it.
 #[derive(Clone, Debug, Default)]

@@ -83,7 +83,7 @@ mod tests {
     use crate::protocol::round::RoundId;
     use crate::protocol::time::Instant;
     use crate::protocol::wire::Unknown;
-    use crate::random;
+    use crate::tests::random;
 
     /// Evaluates the answers of the nodes, one character for each. A letter is the value of a key that expires after as
     /// many seconds as the node's position. `-`: free, `?`: timed out, `.`: no answer yet.

@@ -168,7 +168,7 @@ mod tests {
     use proptest::{collection, option};
 
     use super::*;
-    use crate::random;
+    use crate::tests::random;
 
     const ID: LeaseId = LeaseId(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
 

@@ -14,7 +14,7 @@ use super::sections::Admission;
 use super::world::{Pid, State, World};
 use crate::api::builder::RedlockBuilder;
 use crate::api::redlock::Redlock;
-use crate::entropy::SeededEntropy;
+use crate::system::entropy::SeededEntropy;
 use crate::testing::MemoryNodes;
 
 /// A process of a [`Simulation`](super::Simulation), as its own code sees it. Cheap to clone. Do not pass it, or its clients, to another process.

@@ -16,7 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, advance, sleep_until};
 
 use super::world::{Millis, Pid, World, millis};
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 pub(super) type Main = Pin<Box<dyn Future<Output = ()>>>;
 

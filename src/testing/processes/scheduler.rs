@@ -13,8 +13,8 @@ use super::escapes;
 use super::process::Process;
 use super::runtime::{Main, SteppedRuntime};
 use super::world::{Millis, Pid, ProcessState, World};
-use crate::entropy::SeededEntropy;
 use crate::node::memory::{ClientNumber, Partition};
+use crate::system::entropy::SeededEntropy;
 use crate::testing::MemoryNodes;
 use crate::testing::plan::below;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::world::World;
 use crate::protocol::fencing::token::FencingToken;
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 const LATENCY: Duration = Duration::from_millis(10);
 

@@ -7,30 +7,11 @@ use std::path::{Path, PathBuf};
 /// A layer, its files under `src/`, and the modules of this crate that it may use.
 const LAYERS: [(&str, &[&str], &[&str]); 6] = [
     ("protocol", &["protocol"], &["protocol"]),
-    ("system calls", &["system.rs"], &[]),
+    ("system", &["system"], &["system", "protocol", "tests"]),
     ("configuration", &["config"], &["config", "protocol", "system"]),
-    (
-        "node",
-        &["node"],
-        &[
-            "node",
-            "config",
-            "error",
-            "protocol",
-            "clock",
-            "entropy",
-            "monitoring",
-            "sync",
-            "system",
-            "thread",
-        ],
-    ),
+    ("node", &["node"], &["node", "config", "error", "protocol", "monitoring", "system"]),
     ("errors", &["error.rs"], &["protocol"]),
-    (
-        "client",
-        &["client"],
-        &["client", "error", "node", "protocol", "clock", "entropy", "monitoring", "sync", "thread"],
-    ),
+    ("client", &["client"], &["client", "error", "node", "protocol", "monitoring", "system"]),
 ];
 
 /// Words that the protocol must not contain: async code, I/O, randomness, logging, and collections with a random order.
@@ -90,7 +71,7 @@ fn layers_use_only_lower_layers() {
 /// wrong file.
 #[test]
 fn no_files_import_each_other() {
-    let paths = files(&["api", "client", "config", "node", "protocol", "testing"]);
+    let paths = files(&["api", "client", "config", "node", "protocol", "system", "testing"]);
     let texts = paths.iter().map(|path| (module(path), code(path)));
     let texts: BTreeMap<String, String> = texts
         .map(|(module, lines)| (module, lines.into_iter().map(|(_, line)| line + "\n").collect()))

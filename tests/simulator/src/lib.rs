@@ -22,7 +22,7 @@ pub mod check;
 pub mod choose;
 pub mod clock;
 #[allow(dead_code)]
-#[path = "../../../src/entropy.rs"]
+#[path = "../../../src/system/entropy.rs"]
 mod entropy;
 pub mod fault;
 pub mod history;
@@ -36,5 +36,7 @@ pub mod search;
 pub mod world;
 
 #[cfg(test)]
-#[path = "../../../src/random.rs"]
-mod random;
+#[path = "../../../src/tests"]
+mod tests {
+    pub(crate) mod random;
+}

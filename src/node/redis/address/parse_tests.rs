@@ -11,7 +11,7 @@ use proptest::test_runner::TestCaseError;
 use super::*;
 use crate::config::node::Nodes;
 use crate::node::redis::address::lookup::Address;
-use crate::random;
+use crate::tests::random;
 
 /// Generated for these tests. The private key was deleted.
 #[cfg(feature = "tls")]

@@ -11,7 +11,6 @@ use redis::{Pipeline, Value as Wire};
 use tokio::time::{Instant as Timer, sleep};
 
 use super::cluster::{SlotMap, moved_to};
-use crate::clock::{Clock, SystemClock};
 use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
 use crate::node::redis::address::sentinels::{ListedSentinels, SentinelView};
 use crate::node::redis::address::target::{Directory, Target};
@@ -20,7 +19,8 @@ use crate::node::redis::transport::connection::{Connection, MALFORMED, Reader, f
 use crate::node::redis::transport::handshake::{HandshakeError, ask, ask_for_slots, connect_to};
 use crate::protocol::restart_check::Promotion;
 use crate::protocol::time::Instant;
-use crate::sync::lock;
+use crate::system::clock::{Clock, SystemClock};
+use crate::system::sync::lock;
 
 /// How often a connected client asks each server.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -33,7 +33,6 @@ use tokio::time::{Instant as Timer, timeout, timeout_at};
 
 use super::directory::{CONFIRMED_FOR, Group, SETTLED};
 use super::votes::{self, Disagreement};
-use crate::clock::{Clock, SystemClock, sleep_until};
 use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
 use crate::node::redis::address::sentinels::ListedSentinels;
 use crate::node::redis::address::target::{Directory, Target};
@@ -42,7 +41,8 @@ use crate::node::redis::timeouts::Timeouts;
 use crate::node::redis::transport::handshake::{HandshakeError, Link, link_to};
 use crate::protocol::restart_check::Promotion;
 use crate::protocol::time::Instant;
-use crate::sync::lock;
+use crate::system::clock::{Clock, SystemClock, sleep_until};
+use crate::system::sync::lock;
 
 /// The rest is for clocks that run at different speeds.
 const _: () = assert!(SETTLED.as_millis() >= CONFIRMED_FOR.as_millis() + 500);

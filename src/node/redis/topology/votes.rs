@@ -28,7 +28,7 @@ use crate::node::redis::codec::refusal;
 use crate::node::redis::timeouts::Timeouts;
 use crate::node::redis::transport::handshake::{HandshakeError, Link, ask, connect_to};
 use crate::protocol::wire::{HashTag, Refusal};
-use crate::sync::lock;
+use crate::system::sync::lock;
 
 /// The hash tag of a cluster address that names none.
 const DEFAULT_TAG: &str = "redlock";

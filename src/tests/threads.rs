@@ -18,9 +18,10 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{advance, sleep, timeout};
 
-use crate::sync::pauses::{self, draw, pause};
 use crate::testing::MemoryNodes;
-use crate::{AcquireError, AnyLock, Redlock, Renewal, RestartProtection, random};
+use crate::tests::pauses::{self, draw, pause};
+use crate::tests::random;
+use crate::{AcquireError, AnyLock, Redlock, Renewal, RestartProtection};
 
 /// Repeats `trial` for two seconds, and until it has once returned `true`: it has reached the situation that it is for.
 fn stress(mut trial: impl FnMut() -> bool + Send + 'static) {

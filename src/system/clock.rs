@@ -113,7 +113,7 @@ impl Clock for RuntimeClock {
     fn now(&self) -> Instant {
         // A thread can be preempted on either side of a reading.
         #[cfg(test)]
-        let _pauses = crate::sync::pauses::Around::new();
+        let _pauses = crate::tests::pauses::Around::new();
         Instant::from_nanos(u64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
@@ -220,7 +220,7 @@ mod tests {
         }
         let mut unshare = Command::new("unshare");
         unshare.args(["--user", "--map-root-user", "--time", "--boottime", &A_DAY.to_string()]);
-        let name = "clock::tests::system_clock_includes_suspend";
+        let name = "system::clock::tests::system_clock_includes_suspend";
         let this_test = std::env::current_exe().expect("this test");
         let child = unshare.arg(this_test).args([name, "--exact", "--ignored"]).env(INSIDE, "1").output();
         let child = child.expect("unshare is installed");
