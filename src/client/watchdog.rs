@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::client::context::ClientContext;
 use crate::protocol::time::Instant;
-use crate::system::clock::sleep_until;
+use crate::system::clock::strict_timeout_at;
 use crate::system::sync::lock;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -39,10 +39,8 @@ impl Watchdog {
         context.runtime.spawn(async move {
             let mut is_thorough = false;
             loop {
-                tokio::select! {
-                    biased;
-                    () = sleep_until(&*clock, clock.now() + INTERVAL) => {}
-                    _ = alive.changed() => return,
+                if strict_timeout_at(&*clock, clock.now() + INTERVAL, alive.changed()).await.is_some() {
+                    return;
                 }
                 let (Some(calls), now) = (watchdog.calls(), clock.now()) else { return };
                 is_thorough = calls.iter().filter(|call| call.check(now, is_thorough)).count() > 0;

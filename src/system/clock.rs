@@ -41,6 +41,32 @@ pub(crate) async fn sleep_until(clock: &(impl Clock + ?Sized), moment: Instant) 
     }
 }
 
+/// Waits for `future`, at most until `deadline`. If both are ready, the future wins.
+pub(crate) async fn timeout_at<T>(
+    clock: &dyn Clock,
+    deadline: Instant,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        output = future => Some(output),
+        () = sleep_until(clock, deadline) => None,
+    }
+}
+
+/// Like [`timeout_at`], but the deadline wins: from then on, `future` is not polled.
+pub(crate) async fn strict_timeout_at<T>(
+    clock: &dyn Clock,
+    deadline: Instant,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        () = sleep_until(clock, deadline) => None,
+        output = future => Some(output),
+    }
+}
+
 /// Tokio's timers stop while the machine is suspended, but [`SystemClock`] does not. After a resume, a sleep ends at
 /// most this much too late.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -179,6 +205,13 @@ mod tests {
         let clock = RuntimeClock::new();
         sleep_until(&clock, Instant::from_nanos(5_000_000_000)).await;
         assert_eq!(clock.now(), Instant::from_nanos(5_000_000_000));
+    }
+
+    #[tokio::test]
+    async fn ready_future_after_the_deadline_wins_unless_the_timeout_is_strict() {
+        let past = Instant::from_nanos(1);
+        assert_eq!(timeout_at(&SystemClock, past, async { 7 }).await, Some(7));
+        assert_eq!(strict_timeout_at(&SystemClock, past, async { 7 }).await, None);
     }
 
     #[tokio::test]

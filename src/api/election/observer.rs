@@ -16,7 +16,7 @@ use crate::protocol::settings::LockConfig;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, Key, Proclamation, Value};
-use crate::system::clock::sleep_until;
+use crate::system::clock::{sleep_until, strict_timeout_at};
 
 /// Without a leader, the observer first asks after this pause. Each further pause is twice as long, up to the poll interval.
 const SOONEST: Duration = Duration::from_millis(10);
@@ -175,14 +175,11 @@ impl Observer {
 
     async fn wait_until_due(&mut self) {
         let clock = &*self.context.clock;
-        tokio::select! {
-            biased;
-            () = sleep_until(clock, self.look_at.min(self.over_at)) => {}
-            () = self.subscription.changed() => {
-                // Stored, because the caller may drop this future before the nodes have answered.
-                self.look_at = self.not_before;
-                sleep_until(clock, self.look_at).await;
-            }
+        let due_at = self.look_at.min(self.over_at);
+        if strict_timeout_at(clock, due_at, self.subscription.changed()).await.is_some() {
+            // Stored, because the caller may drop this future before the nodes have answered.
+            self.look_at = self.not_before;
+            sleep_until(clock, self.look_at).await;
         }
         self.subscription.clear();
         self.not_before = clock.now() + MIN_INTERVAL;

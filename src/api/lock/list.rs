@@ -16,7 +16,7 @@ use crate::error::{InspectError, SettingsError};
 use crate::protocol::round::Round;
 use crate::protocol::settings::{LockConfig, check_namespace, check_resource};
 use crate::protocol::wire::{Answer, Command, Key, KeyState, NodeIndex, Refusal, Unknown};
-use crate::system::clock::sleep_until;
+use crate::system::clock::timeout_at;
 
 /// The default `node_timeout` is too short for an overloaded machine, which is when operators need the list.
 const MIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -151,11 +151,7 @@ impl Search<'_> {
         let (mut names, mut scanned) = (BTreeSet::new(), Vec::new());
         let mut deadline = context.clock.now() + config.node_timeout.saturating_mul(TIMEOUTS_PER_SCAN);
         loop {
-            let next = tokio::select! {
-                biased;
-                next = scans.next() => next,
-                () = sleep_until(&*context.clock, deadline) => None,
-            };
+            let next = timeout_at(&*context.clock, deadline, scans.next()).await.flatten();
             let Some((node, result)) = next else { break };
             let answer = result.map_or_else(Answer::Unknown, |endings| {
                 names.extend(endings.iter().map(|ending| [prefix, ending].concat()));

@@ -24,9 +24,6 @@
 //! A master of a cluster that has no `run_id` may have been promoted just before each connect. So it renews no lock for [`SETTLED`], and its
 //! wait for new locks begins afterwards. The only master of a cluster is exempt: its predecessor has voted for it, and so knows of the failover.
 
-use std::future::{Future, poll_fn};
-use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use tokio::time::{Instant as Timer, timeout, timeout_at};
@@ -41,7 +38,7 @@ use crate::node::redis::timeouts::Timeouts;
 use crate::node::redis::transport::handshake::{HandshakeError, Link, link_to};
 use crate::protocol::restart_check::Promotion;
 use crate::protocol::time::Instant;
-use crate::system::clock::{Clock, SystemClock, sleep_until};
+use crate::system::clock::{Clock, SystemClock, strict_timeout_at};
 use crate::system::sync::lock;
 
 /// The rest is for clocks that run at different speeds.
@@ -89,11 +86,10 @@ impl ConfirmedMaster {
     /// once that the last confirmation is too old.
     pub(crate) async fn watch(&mut self, confirmed_until: impl Fn(Instant)) -> &'static str {
         while let Some(confirmed_at) = self.group.confirmed_at(&self.address) {
-            confirmed_until(confirmed_at + CONFIRMED_FOR);
-            tokio::select! {
-                biased;
-                () = outdated(confirmed_at) => break,
-                () = self.group.next_answer() => {}
+            let end = confirmed_at + CONFIRMED_FOR;
+            confirmed_until(end);
+            if strict_timeout_at(&SystemClock, end, self.group.next_answer()).await.is_none() {
+                break;
             }
         }
         match self.group.lookup {
@@ -230,14 +226,4 @@ async fn settled_promotion(
         Some(age) => Ok(Some(Promotion { age, ..promotion })),
         None => Err(format!("was promoted {reason}")),
     }
-}
-
-async fn outdated(confirmed_at: Instant) {
-    let mut timer = pin!(sleep_until(&SystemClock, confirmed_at + CONFIRMED_FOR));
-    // After a pause of this process or a suspend of the machine, the timer may be late.
-    poll_fn(|context| match SystemClock.now().since(confirmed_at) > CONFIRMED_FOR {
-        true => Poll::Ready(()),
-        false => timer.as_mut().poll(context),
-    })
-    .await;
 }
