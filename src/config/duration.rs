@@ -1,4 +1,4 @@
-//! The grammar of durations. The command `redlock` compiles this file, too.
+//! The grammar of durations.
 
 use std::time::Duration;
 

@@ -15,12 +15,12 @@ pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;
 pub(crate) mod client;
-mod duration;
+pub(crate) mod duration;
 mod environment;
 #[cfg(feature = "serde")]
 mod file;
 pub(crate) mod login;
-mod names;
+pub(crate) mod names;
 pub(crate) mod node;
 pub(crate) mod redact;
 #[cfg(feature = "redis-rs")]

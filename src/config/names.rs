@@ -1,4 +1,4 @@
-//! Texts that people write into files, variables and options. The command `redlock` compiles this file, too.
+//! Texts that people write into files, variables and options.
 //!
 //! A wrong name of a lock or a namespace causes no error: two machines would silently use two locks. So names are checked
 //! here. Texts from Rust code are used as they are. The other texts need no check, because a mistake is noticed at once: the

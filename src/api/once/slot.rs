@@ -14,7 +14,10 @@ const LARGEST_CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);
 const SHORTEST_RECORD: Duration = Duration::from_secs(600);
 
 /// How long a named slot is recorded by default.
-const RECORD_OF_NAMED_SLOT: Duration = Duration::from_secs(7 * 24 * 3_600);
+pub(crate) const RECORD_OF_NAMED_SLOT: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// The minimum for a period, and for `remember`.
+pub(crate) const MIN_TIME: Duration = Duration::from_secs(1);
 
 /// Redis refuses an expiry that overflows its clock. The slot would never be recorded, and the job would run at each call.
 const MAX_TIME: Duration = Duration::from_secs(1_000_000 * 365 * 24 * 3_600);
@@ -73,8 +76,8 @@ impl Slot {
 }
 
 fn check_time(setting: &'static str, time: Duration) -> Result<(), SettingsError> {
-    if time < Duration::from_secs(1) {
-        Err(SettingsError::new(setting, time, format_args!("at least 1s")))
+    if time < MIN_TIME {
+        Err(SettingsError::new(setting, time, format_args!("at least {MIN_TIME:?}")))
     } else if time > MAX_TIME {
         Err(SettingsError::new(setting, time, format_args!("at most a million years")))
     } else {
@@ -87,7 +90,7 @@ fn record_of(period: Duration) -> Duration {
 }
 
 /// Returns the number of the period. It changes between the moments at which schedules start jobs.
-fn slot_number(since_1970: Duration, period: Duration) -> u128 {
+pub(crate) fn slot_number(since_1970: Duration, period: Duration) -> u128 {
     let ahead = LARGEST_CLOCK_DIFFERENCE.min(period / 2);
     (since_1970 + ahead).as_nanos() / period.as_nanos().max(1)
 }

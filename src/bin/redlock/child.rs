@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use redlock_quorum::LockHandle;
+use redlock_quorum::internal::printable;
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep_until};
 
-use crate::messages::{printable, warn};
+use crate::messages::warn;
 use crate::signals::Signals;
 use crate::terminal::BorrowedTerminal;
 use crate::watchdog::ProcessGroup;

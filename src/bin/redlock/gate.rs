@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use redlock_quorum::internal::{READER_AT_GATE, WRITER_AT_GATE, gate_lock, printable};
 use redlock_quorum::{InspectError, Inspection, Mutex, Redlock};
 use serde_json::Value;
 
-use crate::messages::printable;
-use crate::{lock_names, state_as_json};
+use crate::state_as_json;
 
 pub(crate) struct Gate {
     pub(crate) lock: Mutex,
@@ -16,9 +16,9 @@ pub(crate) struct Gate {
 impl Gate {
     /// Returns `None` unless a reader or a writer has the gate of this lock.
     pub(crate) async fn find(redlock: &Redlock, name: &[u8]) -> Option<Gate> {
-        let lock = redlock.mutex(lock_names::gate(name));
+        let lock = redlock.mutex(gate_lock(name));
         let state = lock.inspect().await.ok()?;
-        matches!(state.metadata(), Some("read" | "write")).then_some(Gate { lock, state })
+        matches!(state.metadata(), Some(READER_AT_GATE | WRITER_AT_GATE)).then_some(Gate { lock, state })
     }
 
     /// Returns `false` if the holder has left since [`find`](Self::find).
@@ -33,13 +33,13 @@ impl Gate {
 
     /// Returns the state of the gate if a writer has it.
     pub(crate) fn writer(&self) -> Option<&Inspection> {
-        Some(&self.state).filter(|state| state.metadata() == Some("write"))
+        Some(&self.state).filter(|state| state.metadata() == Some(WRITER_AT_GATE))
     }
 }
 
 impl fmt::Display for Gate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let side = if self.state.metadata() == Some("read") { "reader" } else { "writer" };
+        let side = if self.state.metadata() == Some(READER_AT_GATE) { "reader" } else { "writer" };
         write!(
             f,
             "the {side} {} has its turn, so no other reader or writer can enter",

@@ -3,12 +3,13 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use redlock_quorum::internal::{job_lock, parse_slot_lock, printable, slot_lock, slot_number};
 use redlock_quorum::{JobStatus, Once, OnceJob, Redlock, Skipped};
 
+use crate::EXIT_HELD;
 use crate::child::{Ended, Variables};
-use crate::messages::{printable, shell_word, warn};
+use crate::messages::{shell_word, warn};
 use crate::settings::{ConnectionOptions, is_unexpanded, name, period, time_of_slot};
-use crate::{EXIT_HELD, lock_names};
 
 #[derive(Args)]
 #[group(required = true, multiple = false)]
@@ -62,12 +63,12 @@ impl JobOptions {
             Some(period) => period_number(period).to_string(),
             None => self.slot.slot.clone().unwrap_or_default(),
         };
-        lock_names::slot(name, &slot)
+        slot_lock(name, &slot)
     }
 
     /// Returns the locks whose holder would keep this job from starting. A job that waits goes on only when it has the lock of its slot.
     pub(crate) fn conflicts(&self, name: &str) -> impl Iterator<Item = String> {
-        let shared = self.no_overlap.then(|| lock_names::job(name));
+        let shared = self.no_overlap.then(|| job_lock(name));
         (!self.wait).then(|| self.lock_name(name)).into_iter().chain(shared)
     }
 
@@ -79,7 +80,7 @@ impl JobOptions {
     pub(crate) fn job(&self, redlock: &Redlock, name: &str) -> OnceJob {
         let mut job = redlock.once(name);
         job = match (self.slot.every, &self.slot.slot) {
-            (Some(period), _) if period > LONGEST_UTC_PERIOD => job.slot(local_period(period).to_string()),
+            (Some(period), _) if period > MAX_UTC_PERIOD => job.slot(period_number(period).to_string()),
             (Some(period), _) => job.every(period),
             (None, slot) => job.slot(slot.as_deref().unwrap_or_default()),
         };
@@ -104,7 +105,7 @@ impl JobOptions {
             return;
         }
         let Ok(status) = self.job(redlock, name).inspect().await else { return };
-        let shared = redlock.mutex(lock_names::job(name)).inspect().await.ok().filter(|_| self.no_overlap);
+        let shared = redlock.mutex(job_lock(name)).inspect().await.ok().filter(|_| self.no_overlap);
         if let Some(lock) =
             [Some(status.lock()), shared.as_ref()].into_iter().flatten().find(|it| it.by_majority())
         {
@@ -163,31 +164,24 @@ impl JobOptions {
 
 /// Schedules with longer periods use the local time. They would be skipped on the day on which the clocks are changed, if their
 /// periods were counted in UTC.
-const LONGEST_UTC_PERIOD: Duration = Duration::from_secs(3_600);
+const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
 
 /// Returns the slot of `--every` at this moment.
 pub(crate) fn period_number(period: Duration) -> u128 {
-    if period > LONGEST_UTC_PERIOD { local_period(period).into() } else { utc_period(period) }
-}
-
-/// Returns the number of the current period in local time. It changes half a minute before the period starts, because the clocks of
-/// the machines can differ.
-fn local_period(period: Duration) -> u64 {
+    if period <= MAX_UTC_PERIOD {
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        return slot_number(since_1970, period);
+    }
     let now = jiff::ZonedDateTime::now();
-    let seconds = now.timestamp().as_second() + i64::from(now.offset().seconds()) + 30;
-    seconds.unsigned_abs() / period.as_secs()
-}
-
-/// Returns the slot that [`OnceJob::every`] uses now. It is part of the data format, so it cannot change.
-fn utc_period(period: Duration) -> u128 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let ahead = Duration::from_secs(30).min(period / 2);
-    (now + ahead).as_nanos() / period.as_nanos().max(1)
+    let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
+    // Local periods have whole seconds. This is part of the data format.
+    let period = Duration::from_secs(period.as_secs());
+    slot_number(Duration::from_secs(local_seconds.unsigned_abs()), period)
 }
 
 /// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`.
 pub(crate) fn job_of(redlock: &Redlock, lock: &str) -> Option<OnceJob> {
-    lock_names::parse_slot(lock).map(|(name, slot)| redlock.once(name).slot(slot))
+    parse_slot_lock(lock).map(|(name, slot)| redlock.once(name).slot(slot))
 }
 
 /// Returns the time at which the slot was done, for other programs.

@@ -2,14 +2,15 @@
 
 use std::process::ExitCode;
 
+use redlock_quorum::internal::{permit_lock, printable, slot_lock, strip_default_namespace};
 use redlock_quorum::{ListedLock, Redlock};
 use serde_json::{Value, json};
 
 use crate::connect::ask_voters;
-use crate::messages::{hex_if_binary, print, print_json, printable, shell_word, warn};
+use crate::messages::{hex_if_binary, print, print_json, shell_word, warn};
 use crate::related::{Candidate, Related};
 use crate::settings::ConnectionOptions;
-use crate::{CommandError, lock_names, millis, state_as_json};
+use crate::{CommandError, millis, state_as_json};
 
 /// A longer entry does not widen the column of all other lines.
 const MAX_WIDTH: usize = 60;
@@ -45,7 +46,7 @@ async fn explain_empty(redlock: &Redlock, connection: &ConnectionOptions, prefix
         connection.command("list", &word)
     };
     let literal = prefix.split(|byte| b"*?[".contains(byte)).next().unwrap_or_default();
-    if let Some(name) = literal.strip_prefix(b"redlock:") {
+    if let Some(name) = strip_default_namespace(literal) {
         return warn(format_args!("names do not include the namespace: try {}", list(name)));
     }
     if literal != prefix {
@@ -55,11 +56,11 @@ async fn explain_empty(redlock: &Redlock, connection: &ConnectionOptions, prefix
     related.iter().for_each(|related| warn(related.in_words(connection)));
     if related.is_empty() {
         // `Related` cannot guess a `--slot`, but this user may scan.
-        let slots = lock_names::slot(&String::from_utf8_lossy(prefix), "");
+        let slots = slot_lock(&String::from_utf8_lossy(prefix), "");
         if redlock.locks(&slots, 1).await.is_ok_and(|found| !found.locks().is_empty()) {
             return warn(format_args!("a job with this name is running: try {}", list(slots.as_bytes())));
         }
-        let [job, permit] = [lock_names::slot("NAME", "SLOT").into(), lock_names::permit(b"NAME", 1)];
+        let [job, permit] = [slot_lock("NAME", "SLOT").into(), permit_lock(b"NAME", 1)];
         warn(format_args!(
             "no name begins with {}. Names do not include the namespace; a job is {}, and a permit {}. To see all: {}",
             printable(&String::from_utf8_lossy(prefix)),

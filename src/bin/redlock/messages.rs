@@ -108,19 +108,3 @@ fn is_visible(character: char) -> bool {
     const FILLERS: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
     "\"'\\".contains(character) || character.escape_debug().len() == 1 && !FILLERS.contains(&character)
 }
-
-/// Shortens a name that people or programs have chosen, and escapes characters that could control the terminal.
-pub(crate) fn printable(text: &str) -> String {
-    const LONGEST: usize = 200;
-    let mut shown = String::new();
-    for character in text.chars().take(LONGEST) {
-        match character {
-            '"' | '\'' | '\\' => shown.push(character),
-            _ => shown.extend(character.escape_debug()),
-        }
-    }
-    if text.chars().nth(LONGEST).is_some() {
-        shown.push_str("..");
-    }
-    shown
-}

@@ -6,11 +6,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 use redlock_quorum::Redlock;
+use redlock_quorum::internal::printable;
 
 use crate::CommandError;
 use crate::gate::Gate;
 use crate::jobs::job_of;
-use crate::messages::{print, printable, warn};
+use crate::messages::{print, warn};
 use crate::related::{self, Candidate, Related};
 use crate::settings::ConnectionOptions;
 

@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
+use redlock_quorum::internal::{permit_lock, printable};
 use redlock_quorum::{Redlock, Semaphore};
 
+use crate::CommandError;
 use crate::connect::ask_voters;
 use crate::gate::Gate;
-use crate::messages::{print, print_json, printable, warn};
+use crate::messages::{print, print_json, warn};
 use crate::status::named_state_as_json;
-use crate::{CommandError, lock_names};
 
 /// Prints who holds a lock, or its permits.
 pub(crate) async fn explain(redlock: &Redlock, name: &str, at_most: Option<usize>) {
@@ -29,7 +30,7 @@ pub(crate) async fn status(
 ) -> Result<ExitCode, CommandError> {
     let permits = ask_voters(async || semaphore.inspect().await).await?;
     if as_json {
-        let state = |(permit, number)| named_state_as_json(&lock_names::permit(name, number), permit, None);
+        let state = |(permit, number)| named_state_as_json(&permit_lock(name, number), permit, None);
         print_json(&permits.iter().zip(1..).map(state).collect());
     } else {
         let held = permits.iter().filter(|permit| permit.by_majority()).count();

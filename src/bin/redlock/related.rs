@@ -5,13 +5,15 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use redlock_quorum::internal::{
+    MAX_PERMITS, job_lock, parse_job_lock, permit_lock, printable, slot_lock, strip_default_namespace,
+};
 use redlock_quorum::{InspectError, Inspection, JobStatus, Redlock};
 use serde_json::Value;
 
 use crate::jobs::period_number;
-use crate::lock_names;
-use crate::messages::{printable, shell_word, warn};
-use crate::settings::{ConnectionOptions, MAX_PERMITS};
+use crate::messages::{shell_word, warn};
+use crate::settings::ConnectionOptions;
 use crate::status::{inspect, named_state_as_json};
 
 /// The periods that cron can start evenly, and a week.
@@ -32,11 +34,11 @@ impl Candidate {
     pub(crate) fn all(name: &[u8]) -> Vec<Candidate> {
         let mut all = Vec::new();
         // Errors and `redis-cli` show keys, which begin with the namespace.
-        if let Some(lock) = name.strip_prefix(b"redlock:") {
+        if let Some(lock) = strip_default_namespace(name) {
             all.push(Candidate { lock: lock.to_vec(), what: "the lock without the namespace".to_owned() });
         }
         if let Ok(name) = std::str::from_utf8(name) {
-            let job = lock_names::parse_job(name).unwrap_or_else(|| name.to_owned());
+            let job = parse_job_lock(name).unwrap_or_else(|| name.to_owned());
             all.push(Candidate::job(&job));
             for period in usual_periods() {
                 let number = period_number(period);
@@ -44,15 +46,14 @@ impl Candidate {
                 all.push(Candidate::previous_period(&job, number));
             }
         }
-        let permit =
-            |number| Candidate { lock: lock_names::permit(name, number), what: "a permit".to_owned() };
+        let permit = |number| Candidate { lock: permit_lock(name, number), what: "a permit".to_owned() };
         all.extend((1..=MAX_PERMITS).map(permit));
         all.retain(|candidate| candidate.lock != name);
         all
     }
 
     pub(crate) fn job(name: &str) -> Candidate {
-        Candidate { lock: lock_names::job(name).into(), what: "the job with --no-overlap".to_owned() }
+        Candidate { lock: job_lock(name).into(), what: "the job with --no-overlap".to_owned() }
     }
 
     /// Its run may continue. And the present period may not have reached the time in the schedule yet.
@@ -61,10 +62,7 @@ impl Candidate {
     }
 
     fn period(name: &str, number: u128, which: &str) -> Candidate {
-        Candidate {
-            lock: lock_names::slot(name, &number.to_string()).into(),
-            what: format!("the job in {which}"),
-        }
+        Candidate { lock: slot_lock(name, &number.to_string()).into(), what: format!("the job in {which}") }
     }
 }
 
@@ -112,7 +110,7 @@ impl Related {
 
 /// What to print if [`Candidate::all`] has found nothing.
 pub(crate) fn hint(name: &[u8], connection: &ConnectionOptions) -> String {
-    let job = std::str::from_utf8(name).ok().and_then(lock_names::parse_job);
+    let job = std::str::from_utf8(name).ok().and_then(parse_job_lock);
     let status = connection.command("status", &shell_word(job.as_ref().map_or(name, String::as_bytes)));
     format!("For a job, add its --every or --slot to: {status}")
 }

@@ -9,20 +9,19 @@ use std::time::Duration;
 
 use clap::Args;
 use redlock_quorum::RedlockBuilder;
+use redlock_quorum::internal::{
+    MAX_PERMITS, MIN_SLOT_TIME, NODES_VARIABLE, RECORD_OF_NAMED_SLOT, check_name, misspelled_variables,
+    parse_duration, setting_names, uses_memory,
+};
 
 use crate::CommandError;
-use crate::duration::parse_duration;
 use crate::messages::{shell_word, warn};
-use crate::names::{NAMES, NODES, check_name, misspelled_variables};
 
 /// Used if neither `--config` nor `REDLOCK_NODES` is set.
 const DEFAULT_FILE: &str = "/etc/redlock.toml";
 
 /// The limit for a settings file, in bytes.
 const MAX_FILE: usize = 1024 * 1024;
-
-/// The limit of the library.
-pub(crate) const MAX_PERMITS: usize = 256;
 
 #[derive(Args)]
 pub(crate) struct ConnectionOptions {
@@ -48,12 +47,12 @@ impl ConnectionOptions {
         let default = Path::new(DEFAULT_FILE);
         if self.config.is_some() {
             warn_of_variables("--config is used");
-        } else if std::env::var_os(NODES).is_none() {
+        } else if std::env::var_os(NODES_VARIABLE).is_none() {
             warn_of_variables("REDLOCK_NODES is not set");
         }
         let builder = match &self.config {
             Some(file) => read(file)?,
-            None if std::env::var_os(NODES).is_some() => RedlockBuilder::from_env()?,
+            None if std::env::var_os(NODES_VARIABLE).is_some() => RedlockBuilder::from_env()?,
             None if default.exists() => read(default)?,
             None => {
                 let advice =
@@ -61,7 +60,7 @@ impl ConnectionOptions {
                 return Err(CommandError(format!("no Redis server is configured: {advice}")));
             }
         };
-        if builder.findings().iter().any(|finding| finding.what().starts_with("memory://")) {
+        if uses_memory(&builder) {
             let reason = "it covers only one process, so the command would exclude no other one. Use the address of a Redis server";
             return Err(CommandError(format!("the command cannot use memory://: {reason}")));
         }
@@ -107,7 +106,7 @@ fn warn_of_variables(reason: &str) {
     for (name, meant) in misspelled_variables() {
         warn(format_args!("the variable {name} has no effect: the setting is {meant}"));
     }
-    let names = NAMES.iter().map(|(_, name)| *name).chain([NODES]);
+    let names = setting_names().map(|(_, variable)| variable);
     for name in names.filter(|name| std::env::var_os(name).is_some()) {
         warn(format_args!("the variable {name} has no effect, because {reason}"));
     }
@@ -176,14 +175,14 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 /// Reads how long a slot lasts, or is remembered.
 pub(crate) fn time_of_slot(text: &str) -> Result<Duration, String> {
     let time = duration(text)?;
-    if time < Duration::from_secs(1) { Err("must be at least 1s".to_owned()) } else { Ok(time) }
+    if time < MIN_SLOT_TIME { Err(format!("must be at least {MIN_SLOT_TIME:?}")) } else { Ok(time) }
 }
 
 /// Reads the period of a schedule.
 pub(crate) fn period(text: &str) -> Result<Duration, String> {
     let period = time_of_slot(text)?;
-    // The servers remember longer slots for seven days, so the program could run twice.
-    if period > Duration::from_secs(7 * 86_400) {
+    // Long periods are named slots. If the record expired within one, the program could run twice.
+    if period > RECORD_OF_NAMED_SLOT {
         return Err("must be at most 7d. For a monthly job, use --slot \"$(date +\\%Y-\\%m)\"".to_owned());
     }
     Ok(period)

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use futures::future::join;
+use redlock_quorum::internal::READERS_AS_HOLDER;
 use redlock_quorum::{Inspection, Redlock};
 use tokio::time::sleep;
 
@@ -67,7 +68,7 @@ async fn conflict(redlock: &Redlock, name: &str, kind: &KindOptions) -> Option<D
         return lock.inspect().await.ok()?.iter().map(held_for).min()?;
     }
     let (states, gate) = join(lock.inspect(), Gate::find(redlock, name.as_bytes())).await;
-    let writer = states.iter().flatten().filter(|state| state.holder() != Some("readers"));
+    let writer = states.iter().flatten().filter(|state| state.holder() != Some(READERS_AS_HOLDER));
     writer.chain(gate.as_ref().and_then(Gate::writer)).filter_map(held_for).max()
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join;
+use redlock_quorum::internal::{parse_slot_lock, slot_lock};
 use redlock_quorum::{InspectError, Inspection, JobStatus, Redlock};
 use serde_json::{Value, json};
 
@@ -14,7 +15,7 @@ use crate::jobs::{done_since, job_of, period_number};
 use crate::messages::{hex_if_binary, print, print_json, shell_word};
 use crate::related::{self, Candidate, Related};
 use crate::settings::{ConnectionOptions, period, slot_name};
-use crate::{CommandError, lock_names, state_as_json};
+use crate::{CommandError, state_as_json};
 
 #[derive(Args)]
 pub(crate) struct SlotQuestion {
@@ -31,13 +32,13 @@ impl SlotQuestion {
     fn locks(&self, name: &[u8]) -> Result<(Vec<u8>, Vec<Candidate>), CommandError> {
         let (text, period) = (std::str::from_utf8(name), self.every.map(period_number));
         let Some(slot) = period.map(|number| number.to_string()).or_else(|| self.slot.clone()) else {
-            let job = text.ok().and_then(lock_names::parse_slot);
+            let job = text.ok().and_then(parse_slot_lock);
             let others = job.map_or_else(|| Candidate::all(name), |(job, _)| vec![Candidate::job(&job)]);
             return Ok((name.to_vec(), others));
         };
         let job = text.map_err(|_| CommandError("the name of a job must be UTF-8".to_owned()))?;
         let previous = period.map(|number| Candidate::previous_period(job, number));
-        Ok((lock_names::slot(job, &slot).into(), previous.into_iter().chain([Candidate::job(job)]).collect()))
+        Ok((slot_lock(job, &slot).into(), previous.into_iter().chain([Candidate::job(job)]).collect()))
     }
 }
 

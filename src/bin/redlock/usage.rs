@@ -3,10 +3,9 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use redlock_quorum::internal::{parse_duration, setting_names};
 
-use crate::duration::parse_duration;
 use crate::messages::warn;
-use crate::names::{NAMES, NODES};
 
 /// Prints an error of the parser, or the help.
 pub(crate) fn print(error: &clap::Error) {
@@ -26,7 +25,7 @@ pub(crate) fn print(error: &clap::Error) {
 /// The parser would suggest a similar option with another meaning, such as `--max-time` for `--max-ttl`.
 fn setting_as_option(option: &str) -> Option<String> {
     let meant = option.strip_prefix("--")?.replace('-', "_");
-    let (setting, variable) = NAMES.into_iter().chain([("nodes", NODES)]).find(|(name, _)| *name == meant)?;
+    let (setting, variable) = setting_names().find(|(name, _)| *name == meant)?;
     Some(format!(
         "{option} is not an option, but a setting: write {setting} in the settings file, or {variable} if you use variables. See docs/settings.md"
     ))

@@ -1,0 +1,83 @@
+//! What the command `redlock` needs beyond the public API. **This module is no part of the API:** any release
+//! can change or remove it.
+//!
+//! The command is a separate crate, so it can use only public items. This module defines no facts of its own.
+//! It passes on those of the library, so that the two cannot disagree.
+
+use std::time::Duration;
+
+use crate::api::builder::RedlockBuilder;
+pub use crate::api::once::name::{parse_job_lock, parse_slot_lock};
+use crate::api::once::{name as job_name, slot};
+use crate::client::kinds::semaphore::Permits;
+use crate::config::{duration, names};
+pub use crate::protocol::readers::{READER_AT_GATE, READERS_AS_HOLDER, WRITER_AT_GATE};
+use crate::protocol::settings::DEFAULT_NAMESPACE;
+pub use crate::protocol::settings::MAX_PERMITS;
+pub use crate::protocol::text::printable;
+use crate::protocol::wire::Key;
+
+/// The variable with the addresses.
+pub const NODES_VARIABLE: &str = names::NODES;
+
+/// The minimum for the period of a job, and for `remember`.
+pub const MIN_SLOT_TIME: Duration = slot::MIN_TIME;
+
+/// How long a named slot is recorded by default.
+pub const RECORD_OF_NAMED_SLOT: Duration = slot::RECORD_OF_NAMED_SLOT;
+
+/// Whether one of the addresses is `memory://`.
+pub fn uses_memory(builder: &RedlockBuilder) -> bool {
+    builder.config.uses_memory()
+}
+
+/// The name of each setting in a file, and its variable.
+pub fn setting_names() -> impl Iterator<Item = (&'static str, &'static str)> {
+    names::NAMES.into_iter().chain([("nodes", names::NODES)])
+}
+
+/// Each misspelled variable of this process, and the name that was probably meant.
+pub fn misspelled_variables() -> impl Iterator<Item = (String, &'static str)> {
+    names::misspelled_variables()
+}
+
+/// Checks a name that a person has typed. The error says what it must be.
+pub fn check_name(name: &str) -> Result<(), &'static str> {
+    names::check_name(name)
+}
+
+/// Parses a duration as in the settings, such as `10s`.
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    duration::parse_duration(text)
+}
+
+/// The slot of [`OnceJob::every`](crate::OnceJob::every) at this time.
+pub fn slot_number(since_1970: Duration, period: Duration) -> u128 {
+    slot::slot_number(since_1970, period)
+}
+
+/// The lock that all slots of a job share, if they must not overlap.
+pub fn job_lock(job: &str) -> String {
+    job_name::lock_name(&job_name::escaped(job))
+}
+
+/// The lock of one slot of a job.
+pub fn slot_lock(job: &str, slot: &str) -> String {
+    job_name::lock_name(&job_name::with_slot(job, slot))
+}
+
+/// The lock of a permit. The first one has the number 1.
+pub fn permit_lock(semaphore: &[u8], number: usize) -> Vec<u8> {
+    Permits { name: semaphore.into(), count: number }.resource(&number.to_string())
+}
+
+/// The lock that orders the readers and writers of `lock`.
+pub fn gate_lock(lock: &[u8]) -> Vec<u8> {
+    // Without a namespace, the key is the name of the lock.
+    Key::of_lock("", lock).gate().as_bytes().to_vec()
+}
+
+/// Returns the name of the lock, if `key` is in the default namespace.
+pub fn strip_default_namespace(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(Key::of_lock(DEFAULT_NAMESPACE, b"").as_bytes())
+}
