@@ -32,6 +32,28 @@ fn blocking_drops_wait_once_for_each_hang_of_a_quorum() {
 }
 
 #[test]
+fn blocking_leaderships_wait_once_for_a_hung_server() {
+    let servers = Runtime::new().expect("a runtime");
+    let mut cluster = servers.block_on(Cluster::start(1));
+    let redlock = cluster.builder().connect_blocking().expect("reachable");
+    redlock.bootstrap().expect("a new server");
+    let elections: Vec<_> = (0..50).map(|number| redlock.election(number.to_string())).collect();
+    let mut leaderships: Vec<_> =
+        elections.iter().map(|election| election.campaign().expect("elected")).collect();
+    cluster.servers[0].stop();
+    drop(leaderships.pop());
+    let start = Instant::now();
+    drop(leaderships);
+    assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
+
+    // The drops that did not wait have resigned, too.
+    cluster.servers[0].cont();
+    for election in &elections {
+        assert!(election.leader().expect("a reply").is_none(), "{election:?}");
+    }
+}
+
+#[test]
 fn drops_with_an_own_thread_wait_once_for_a_hung_server() {
     let servers = Runtime::new().expect("a runtime");
     let mut cluster = servers.block_on(Cluster::start(1));
