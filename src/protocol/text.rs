@@ -13,7 +13,12 @@ pub fn printable(text: &str) -> String {
     for character in text.chars().take(LONGEST) {
         let hides_text = matches!(
             character,
-            '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}'
+            '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{180e}' | '\u{feff}'
+                | '\u{200b}'..='\u{200f}'
+                | '\u{2028}'..='\u{202e}'
+                | '\u{2060}'..='\u{206f}'
+                | '\u{fff9}'..='\u{fffb}'
+                | '\u{e0000}'..='\u{e0fff}'
         );
         if character.is_control() || hides_text {
             shown.extend(character.escape_default());
@@ -127,6 +132,7 @@ mod tests {
             ("Büro 7/\"a\\b\"", "Büro 7/\"a\\b\""),
             ("a\r\n\x1b[31mb\0", "a\\r\\n\\u{1b}[31mb\\u{0}"),
             ("\u{9b}a\u{202e}b\u{200b}", "\\u{9b}a\\u{202e}b\\u{200b}"),
+            ("a\u{ad}\u{fff9}\u{e0041}", "a\\u{ad}\\u{fff9}\\u{e0041}"),
         ] {
             assert_eq!(printable(text), shown);
         }
