@@ -9,8 +9,10 @@ use std::time::Duration;
 use crate::api::builder::RedlockBuilder;
 pub use crate::api::once::name::{parse_job_lock, parse_slot_lock};
 use crate::api::once::{name as job_name, slot};
+use crate::api::redlock::Redlock;
 use crate::client::kinds::semaphore::Permits;
 use crate::config::{duration, names};
+use crate::error::ConnectError;
 pub use crate::protocol::readers::{READER_AT_GATE, READERS_AS_HOLDER, WRITER_AT_GATE};
 use crate::protocol::settings::DEFAULT_NAMESPACE;
 pub use crate::protocol::settings::MAX_PERMITS;
@@ -25,6 +27,14 @@ pub const MIN_SLOT_TIME: Duration = slot::MIN_TIME;
 
 /// How long a named slot is recorded by default.
 pub const RECORD_OF_NAMED_SLOT: Duration = slot::RECORD_OF_NAMED_SLOT;
+
+/// The two halves of [`RedlockBuilder::connect`]: the client, and the wait until it is ready. So the caller can
+/// ask the client why the wait takes long, or has failed.
+pub fn start_client(
+    builder: RedlockBuilder,
+) -> Result<(Redlock, impl Future<Output = Result<(), ConnectError>>), ConnectError> {
+    builder.start()
+}
 
 /// Whether one of the addresses is `memory://`.
 pub fn uses_memory(builder: &RedlockBuilder) -> bool {

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures::future::join;
+use redlock_quorum::internal::start_client;
 use redlock_quorum::{
     ConnectError, Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, RedlockBuilder, Report,
     Severity,
@@ -111,23 +112,23 @@ async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Res
     attempts.await
 }
 
-/// `connect` also waits until new servers can vote. It has no client to ask before it returns, so a second one explains this wait.
+/// Also waits until new servers can vote. With `verbose`, explains this wait.
 async fn attempt(builder: &RedlockBuilder, verbose: bool) -> Result<Redlock, ConnectError> {
+    let (redlock, ready) = start_client(builder.clone())?;
     let explain = async {
         sleep(PAUSE).await;
-        if let Ok(observer) = builder.clone().read_only().connect_lazy() {
-            let diagnosis = observer.diagnose().await;
-            if time_to_quorum(&diagnosis).is_some() {
-                explain_missing_quorum(&diagnosis);
-            }
+        let diagnosis = redlock.diagnose().await;
+        if time_to_quorum(&diagnosis).is_some() {
+            explain_missing_quorum(&diagnosis);
         }
         pending().await
     };
     tokio::select! {
         biased;
-        result = builder.clone().connect() => result,
+        result = ready => result?,
         never = explain, if verbose => never,
     }
+    Ok(redlock)
 }
 
 /// Asks the servers. If too few can vote yet, says so, waits for them, and asks once more. Without `INFO`, each new client finds them so.

@@ -110,6 +110,21 @@ async fn verbose_command_says_why_it_waits_for_a_new_server() {
     .await;
 }
 
+/// The clock of the server stands still, so each command waits for its vote.
+#[tokio::test]
+async fn verbose_command_opens_no_further_connection() {
+    let clock = Clock::stopped().expect("a clock");
+    let cluster = Cluster { servers: vec![Server::start_with_clock(&clock).await] };
+    let connections = async |arguments: &[&str]| {
+        cluster.servers[0].type_in::<()>("CONFIG RESETSTAT").await;
+        assert_eq!(run(&cluster, arguments).await.0, 0);
+        let stats: redis::InfoDict = cluster.servers[0].type_in("INFO stats").await;
+        stats.get::<u64>("total_connections_received").expect("a counter")
+    };
+    let quiet = connections(&["run", "a", "--", "true"]).await;
+    assert_eq!(connections(&["run", "a", "-v", "--", "true"]).await, quiet);
+}
+
 #[tokio::test]
 async fn missing_info_permission_is_named_as_the_cause() {
     let cluster = Cluster::start(1).await;
