@@ -13,11 +13,12 @@ use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep_until};
 
+use crate::exit::EXIT_STOPPED;
 use crate::messages::warn;
 use crate::signals::Signals;
+use crate::terminal;
 use crate::terminal::BorrowedTerminal;
 use crate::watchdog::ProcessGroup;
-use crate::{EXIT_STOPPED, terminal};
 
 /// Longer than any program runs.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);

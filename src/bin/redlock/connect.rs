@@ -1,4 +1,4 @@
-//! Connects to the lock servers, and explains why they do not give a lock.
+//! Connects to the lock servers for `run` and `once`, within their time limit.
 
 use std::cell::RefCell;
 use std::future::pending;
@@ -6,25 +6,18 @@ use std::io::IsTerminal;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use futures::future::join;
 use redlock_quorum::internal::start_client;
-use redlock_quorum::{
-    ConnectError, Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, RedlockBuilder, Report,
-    Severity,
-};
+use redlock_quorum::{ConnectError, Redlock, RedlockBuilder};
 use tokio::time::{sleep, timeout, timeout_at};
 
-use crate::ProgramOptions;
 use crate::messages::warn;
+use crate::voters::{PAUSE, explain_missing_quorum, time_to_quorum};
 
 /// A server that is being restarted answers again after some seconds. Schedules do not start the program again so soon.
 pub(crate) const CONNECT_FOR: Duration = Duration::from_secs(10);
 
 /// Longer than `connect` waits for new servers. Cron sends a mail for each message.
 const CONNECT_SILENTLY_FOR: Duration = Duration::from_secs(4);
-
-/// The pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(250);
 
 /// Even with a shorter time limit, one attempt can take this long. Without it, nothing is known about the servers.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
@@ -129,122 +122,6 @@ async fn attempt(builder: &RedlockBuilder, verbose: bool) -> Result<Redlock, Con
         never = explain, if verbose => never,
     }
     Ok(redlock)
-}
-
-/// Asks the servers. If too few can vote yet, says so, waits for them, and asks once more. Without `INFO`, each new client finds them so.
-pub(crate) async fn ask_voters<T>(ask: impl AsyncFn() -> Result<T, InspectError>) -> Result<T, InspectError> {
-    let result = ask().await;
-    let Err(InspectError::NoQuorum(report)) = &result else { return result };
-    let Some(wait) = time_to_enough_votes(report) else { return result };
-    warn(format_args!("waits {wait:.1?}, because too few servers can vote yet: {report}"));
-    // The other servers were connected a moment later, and should be in the answer, too.
-    sleep(wait + PAUSE).await;
-    ask().await
-}
-
-/// Returns `None` if waiting is not enough.
-fn time_to_enough_votes(report: &Report) -> Option<Duration> {
-    let voting = report.nodes().len() - report.unknown();
-    let mut ready_in: Vec<_> = report.nodes().iter().filter_map(NodeReport::ready_in).collect();
-    ready_in.sort_unstable();
-    ready_in.get(report.majority().checked_sub(voting + 1)?).copied()
-}
-
-/// How long a command waits for a lock before it tells problems of the servers, and how often it looks again.
-const SILENT_FOR: Duration = Duration::from_secs(3);
-
-/// Waits for the result of `run`. Prints which servers can never vote, and why no lock is available while the program has not started.
-/// With `verbose`, also prints at once why no lock is available yet.
-pub(crate) async fn explain<T>(
-    redlock: &Redlock,
-    program: &ProgramOptions,
-    limit: TimeLimit,
-    is_fenced: bool,
-    run: impl Future<Output = T>,
-) -> T {
-    let later = async {
-        let mut told = String::new();
-        // The time to connect counts, but the first attempt needs a moment.
-        sleep(SILENT_FOR.saturating_sub(program.started.elapsed()).max(PAUSE)).await;
-        while !program.has_started.get() {
-            let why = why_it_waits(&redlock.diagnose().await, is_fenced);
-            if let Some(why) = why.filter(|why| *why != told && !program.has_started.get()) {
-                warn(format_args!("still waits, because {why}"));
-                told = why;
-            }
-            sleep(SILENT_FOR).await;
-        }
-        pending::<()>().await;
-    };
-    let start = async {
-        let explained = explain_start(redlock, program.verbose);
-        match limit {
-            // A server that hangs must not delay the end of the command.
-            TimeLimit::Until(_) => _ = timeout(limit.left(), explained).await,
-            TimeLimit::Once | TimeLimit::Never => explained.await,
-        }
-    };
-    tokio::select! {
-        biased;
-        (result, ()) = join(run, start) => result,
-        () = later => unreachable!("it waits forever"),
-    }
-}
-
-/// Returns `None` unless the servers are the reason.
-fn why_it_waits(diagnosis: &Diagnosis, is_fenced: bool) -> Option<String> {
-    match diagnosis.voting_for_elections().filter(|_| is_fenced) {
-        Some(voting) if voting < diagnosis.majority() => {
-            let reason =
-                |node: &NodeDiagnosis| Some(format!("{}: {}", node.address(), node.election_trouble()?));
-            let reasons: Vec<_> = diagnosis.nodes().iter().filter_map(reason).collect();
-            Some(format!("too few servers can vote for fenced locks: {}", reasons.join("; ")))
-        }
-        None if diagnosis.voting() < diagnosis.majority() => {
-            Some(format!("too few servers can vote: {}", reasons(diagnosis)))
-        }
-        _ => None,
-    }
-}
-
-async fn explain_start(redlock: &Redlock, verbose: bool) {
-    let diagnosis = redlock.diagnose().await;
-    let missing = missing(&diagnosis);
-    for finding in diagnosis.findings().iter().filter(|finding| finding.severity() == Severity::Error) {
-        if let Some(node) = missing.iter().find(|node| finding.node() == Some(node.address())) {
-            warn(format_args!("{}: {}: {}", node.address(), finding.what(), finding.advice()));
-        }
-    }
-    if verbose && diagnosis.voting() < diagnosis.majority() {
-        explain_missing_quorum(&diagnosis);
-    }
-}
-
-/// Returns `None` if a quorum can vote, or if waiting is not enough.
-fn time_to_quorum(diagnosis: &Diagnosis) -> Option<Duration> {
-    let mut ready_in: Vec<_> = diagnosis.nodes().iter().filter_map(NodeDiagnosis::ready_in).collect();
-    ready_in.sort_unstable();
-    ready_in.get(diagnosis.majority().checked_sub(diagnosis.voting() + 1)?).copied()
-}
-
-fn explain_missing_quorum(diagnosis: &Diagnosis) {
-    let time = time_to_quorum(diagnosis).map(|time| format!(" for the next {time:.1?}")).unwrap_or_default();
-    let reasons = reasons(diagnosis);
-    warn(format_args!("no lock is available{time}, because too few servers can vote: {reasons}"));
-}
-
-fn missing(diagnosis: &Diagnosis) -> Vec<&NodeDiagnosis> {
-    diagnosis.nodes().iter().filter(|node| !node.can_vote()).collect()
-}
-
-/// Returns why each of the other servers cannot vote.
-fn reasons(diagnosis: &Diagnosis) -> String {
-    let missing = missing(diagnosis);
-    let reasons = missing.iter().map(|node| {
-        let reason = node.waits_because().or(node.trouble()).unwrap_or("may have lost locks");
-        format!("{} {reason}", node.address())
-    });
-    reasons.collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use redlock_quorum::internal::{READER_AT_GATE, WRITER_AT_GATE, gate_lock, printa
 use redlock_quorum::{InspectError, Inspection, Mutex, Redlock};
 use serde_json::Value;
 
-use crate::state_as_json;
+use crate::json::state_as_json;
 
 pub(crate) struct Gate {
     pub(crate) lock: Mutex,

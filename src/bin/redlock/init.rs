@@ -7,8 +7,9 @@ use std::process::{ExitCode, ExitStatus};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 
 use crate::child::exit_code;
+use crate::exit::CommandError;
 use crate::signals::Signals;
-use crate::{CommandError, terminal, watchdog};
+use crate::{terminal, watchdog};
 
 pub(crate) async fn run() -> Result<ExitCode, CommandError> {
     let mut signals = Signals::new();

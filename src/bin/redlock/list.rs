@@ -6,11 +6,12 @@ use redlock_quorum::internal::{permit_lock, printable, slot_lock, strip_default_
 use redlock_quorum::{ListedLock, Redlock};
 use serde_json::{Value, json};
 
-use crate::connect::ask_voters;
-use crate::messages::{hex_if_binary, print, print_json, shell_word, warn};
+use crate::exit::CommandError;
+use crate::json::{hex_if_binary, millis, print_json, state_as_json};
+use crate::messages::{print, shell_word, warn};
 use crate::related::{Candidate, Related};
 use crate::settings::ConnectionOptions;
-use crate::{CommandError, millis, state_as_json};
+use crate::voters::ask_voters;
 
 /// A longer entry does not widen the column of all other lines.
 const MAX_WIDTH: usize = 60;

@@ -58,19 +58,6 @@ pub(crate) fn print(text: impl Display) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Like the table, escapes all characters that could control a terminal or hide text. JSON itself requires this only below U+0020.
-pub(crate) fn print_json(value: &serde_json::Value) {
-    let mut text = String::new();
-    for character in value.to_string().chars() {
-        if is_visible(character) {
-            text.push(character);
-        } else {
-            text.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
-        }
-    }
-    print(text);
-}
-
 /// Quotes a name so that it can be copied into a shell. Bytes that a terminal cannot show become `$'\xff'`, as in bash.
 ///
 /// No argument can contain a zero byte, and one that begins with `-` is an option. Such a name becomes the option `--escaped`.
@@ -97,13 +84,7 @@ pub(crate) fn shell_word(name: &[u8]) -> String {
     }
 }
 
-/// Returns the bytes of a name in hex, if a shell script cannot get them from a JSON string.
-pub(crate) fn hex_if_binary(name: &[u8]) -> Option<String> {
-    let is_binary = name.contains(&0) || std::str::from_utf8(name).is_err();
-    is_binary.then(|| name.iter().map(|byte| format!("{byte:02x}")).collect())
-}
-
-fn is_visible(character: char) -> bool {
+pub(crate) fn is_visible(character: char) -> bool {
     /// The Hangul fillers count as letters, but look like whitespace or nothing.
     const FILLERS: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
     "\"'\\".contains(character) || character.escape_debug().len() == 1 && !FILLERS.contains(&character)

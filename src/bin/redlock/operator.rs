@@ -8,12 +8,12 @@ use std::process::ExitCode;
 use redlock_quorum::Redlock;
 use redlock_quorum::internal::printable;
 
-use crate::CommandError;
+use crate::exit::CommandError;
 use crate::gate::Gate;
-use crate::jobs::job_of;
 use crate::messages::{print, warn};
 use crate::related::{self, Candidate, Related};
 use crate::settings::ConnectionOptions;
+use crate::slots::job_of;
 
 pub(crate) async fn release(
     redlock: &Redlock,

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use redlock_quorum::internal::{permit_lock, printable};
 use redlock_quorum::{Redlock, Semaphore};
 
-use crate::CommandError;
-use crate::connect::ask_voters;
+use crate::exit::CommandError;
 use crate::gate::Gate;
-use crate::messages::{print, print_json, warn};
-use crate::status::named_state_as_json;
+use crate::json::{named_state_as_json, print_json};
+use crate::messages::{print, warn};
+use crate::voters::ask_voters;
 
 /// Prints who holds a lock, or its permits.
 pub(crate) async fn explain(redlock: &Redlock, name: &str, at_most: Option<usize>) {

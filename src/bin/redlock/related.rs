@@ -11,10 +11,10 @@ use redlock_quorum::internal::{
 use redlock_quorum::{InspectError, Inspection, JobStatus, Redlock};
 use serde_json::Value;
 
-use crate::jobs::period_number;
+use crate::json::named_state_as_json;
 use crate::messages::{shell_word, warn};
 use crate::settings::ConnectionOptions;
-use crate::status::{inspect, named_state_as_json};
+use crate::slots::{inspect, period_number};
 
 /// The periods that cron can start evenly, and a week.
 fn usual_periods() -> impl Iterator<Item = Duration> {

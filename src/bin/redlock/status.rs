@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join;
+use redlock_quorum::Redlock;
 use redlock_quorum::internal::{parse_slot_lock, slot_lock};
-use redlock_quorum::{InspectError, Inspection, JobStatus, Redlock};
-use serde_json::{Value, json};
 
-use crate::connect::ask_voters;
+use crate::exit::CommandError;
 use crate::gate::Gate;
-use crate::jobs::{done_since, job_of, period_number};
-use crate::messages::{hex_if_binary, print, print_json, shell_word};
+use crate::json::{named_state_as_json, print_json};
+use crate::messages::{print, shell_word};
 use crate::related::{self, Candidate, Related};
-use crate::settings::{ConnectionOptions, period, slot_name};
-use crate::{CommandError, state_as_json};
+use crate::settings::ConnectionOptions;
+use crate::slots::{inspect, period_number};
+use crate::values::{period, slot_name};
+use crate::voters::ask_voters;
 
 #[derive(Args)]
 pub(crate) struct SlotQuestion {
@@ -77,30 +78,4 @@ pub(crate) async fn status(
     gate.iter().for_each(print);
     related.iter().for_each(|related| print(related.in_words(connection)));
     Ok(ExitCode::SUCCESS)
-}
-
-/// Also returns the state of the job, if this is the lock of a slot.
-pub(crate) async fn inspect(
-    redlock: &Redlock,
-    lock: &[u8],
-) -> Result<(Inspection, Option<JobStatus>), InspectError> {
-    match std::str::from_utf8(lock).ok().and_then(|lock| job_of(redlock, lock)) {
-        Some(job) => job.inspect().await.map(|status| (status.lock().clone(), Some(status))),
-        None => Ok((redlock.mutex(lock).inspect().await?, None)),
-    }
-}
-
-/// Includes the name that `redlock release` needs.
-pub(crate) fn named_state_as_json(lock: &[u8], state: &Inspection, job: Option<&JobStatus>) -> Value {
-    let mut shown = state_as_json(state);
-    shown["lock"] = json!(String::from_utf8_lossy(lock));
-    if let Some(hex) = hex_if_binary(lock) {
-        shown["lock_hex"] = json!(hex);
-    }
-    if let Some(job) = job {
-        shown["is_done"] = job.is_done().into();
-        shown["done_since"] = done_since(job).into();
-        shown["done_by"] = job.done_by().into();
-    }
-    shown
 }

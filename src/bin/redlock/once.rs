@@ -1,15 +1,17 @@
 //! Jobs that run once for each slot.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
-use redlock_quorum::internal::{job_lock, parse_slot_lock, printable, slot_lock, slot_number};
-use redlock_quorum::{JobStatus, Once, OnceJob, Redlock, Skipped};
+use redlock_quorum::internal::{job_lock, printable, slot_lock};
+use redlock_quorum::{Once, OnceJob, Redlock, Skipped};
 
-use crate::EXIT_HELD;
 use crate::child::{Ended, Variables};
+use crate::exit::EXIT_HELD;
 use crate::messages::{shell_word, warn};
-use crate::settings::{ConnectionOptions, is_unexpanded, name, period, time_of_slot};
+use crate::settings::ConnectionOptions;
+use crate::slots::{MAX_UTC_PERIOD, period_number};
+use crate::values::{is_unexpanded, name, period, time_of_slot};
 
 #[derive(Args)]
 #[group(required = true, multiple = false)]
@@ -160,32 +162,4 @@ impl JobOptions {
             Once::Skipped(_) => {}
         }
     }
-}
-
-/// Schedules with longer periods use the local time. They would be skipped on the day on which the clocks are changed, if their
-/// periods were counted in UTC.
-const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
-
-/// Returns the slot of `--every` at this moment.
-pub(crate) fn period_number(period: Duration) -> u128 {
-    if period <= MAX_UTC_PERIOD {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        return slot_number(since_1970, period);
-    }
-    let now = jiff::ZonedDateTime::now();
-    let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
-    // Local periods have whole seconds. This is part of the data format.
-    let period = Duration::from_secs(period.as_secs());
-    slot_number(Duration::from_secs(local_seconds.unsigned_abs()), period)
-}
-
-/// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`.
-pub(crate) fn job_of(redlock: &Redlock, lock: &str) -> Option<OnceJob> {
-    parse_slot_lock(lock).map(|(name, slot)| redlock.once(name).slot(slot))
-}
-
-/// Returns the time at which the slot was done, for other programs.
-pub(crate) fn done_since(status: &JobStatus) -> Option<String> {
-    let time = jiff::Timestamp::try_from(status.done_since()?).ok()?;
-    Some(time.to_string())
 }

@@ -1,0 +1,179 @@
+//! The command line and its help.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{ArgGroup, Parser, Subcommand};
+
+use crate::exit::EXIT_HELD;
+use crate::kind::KindOptions;
+use crate::launch::ProgramOptions;
+use crate::once::JobOptions;
+use crate::settings::ConnectionOptions;
+use crate::status::SlotQuestion;
+use crate::values::{duration, escaped_name, job_name, name, permits};
+
+#[derive(Parser)]
+#[command(
+    name = "redlock",
+    version,
+    about = "Runs a program while it holds a lock on Redis servers",
+    after_help = format!("\
+Examples:
+  # the same line in the crontab of every machine; one machine sends the report
+  */5 * * * *  redlock once report --every 5m --no-overlap -- /srv/report.sh
+
+  # a migration in the start script of every replica; one runs it, the others wait
+  redlock once migrate --slot v42 --wait -- ./manage.py migrate
+
+  # one worker runs, the others wait until it ends
+  redlock run beat -- celery -A shop beat
+
+  # three exports run at the same time, on all machines together
+  redlock run exports --at-most 3 -- ./export
+
+  # reports run at the same time, but never during an import
+  redlock run catalog --read -- ./report
+  redlock run catalog --write -- ./import
+
+  # who runs the report, and has it run?
+  redlock status report --every 5m
+
+  # find a stuck lock, and delete it
+  redlock list
+  redlock release invoices/42
+
+{KINDS}
+
+Write your Redis server to /etc/redlock.toml, on every machine the same:
+
+  nodes = [\"redis://:password@10.0.0.1\"]")
+)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    pub(crate) connection: ConnectionOptions,
+    #[command(subcommand)]
+    pub(crate) verb: Verb,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Verb {
+    /// Run a program while it holds the lock. Waits until the lock is free
+    #[command(after_help = format!("{KINDS}\n\n{EXIT_CODES}"))]
+    Run {
+        /// The name of the lock
+        #[arg(value_parser = name)]
+        name: String,
+        /// Do not wait if another client holds the lock, or if the servers do not answer
+        #[arg(short, long)]
+        nonblock: bool,
+        /// Wait no longer than this, for example 30s. Includes the time to reach the servers, which ends after about 10s
+        #[arg(short, long, value_name = "TIME", value_parser = duration, conflicts_with = "nonblock")]
+        wait: Option<Duration>,
+        /// The exit code if another client holds the lock
+        #[arg(short = 'E', long, value_name = "CODE", default_value_t = EXIT_HELD)]
+        conflict_exit_code: u8,
+        #[command(flatten)]
+        kind: KindOptions,
+        #[command(flatten)]
+        program: ProgramOptions,
+    },
+    /// Run a scheduled program on one of several machines
+    #[command(after_help = format!("{KINDS}\n\n{EXIT_CODES}"))]
+    Once {
+        /// The name of the job
+        #[arg(value_parser = job_name)]
+        name: String,
+        #[command(flatten)]
+        job: JobOptions,
+        #[command(flatten)]
+        program: ProgramOptions,
+    },
+    /// Show which locks are held, and by whom
+    #[command(after_help = LIST_HELP)]
+    List {
+        /// Show only names that begin with this string. It is not a pattern, and does not include the namespace
+        prefix: Option<OsString>,
+        /// Show at most N locks
+        #[arg(long, value_name = "N", default_value_t = 1_000)]
+        limit: usize,
+        /// Print JSON, for other programs
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the state of the servers, the holder of a lock, or since when a job is done
+    #[command(group(ArgGroup::new("lock").args(["name", "escaped"])))]
+    Status {
+        /// The name of a lock, a job or a semaphore. Without a name, exits with 1 if too few servers can vote, or if Sentinels
+        /// belong to separate groups
+        name: Option<OsString>,
+        #[arg(long, value_name = "NAME", value_parser = escaped_name, help = ESCAPED_HELP)]
+        escaped: Option<OsString>,
+        /// Show the holders of a lock that was taken with --at-most N
+        #[arg(long, value_name = "N", value_parser = permits, requires = "lock")]
+        at_most: Option<usize>,
+        #[command(flatten)]
+        slot: SlotQuestion,
+        /// Print JSON, for other programs
+        #[arg(long)]
+        json: bool,
+    },
+    /// Delete a lock, even if a client holds it: its program is then stopped. A job that is done can then run again
+    Release {
+        /// The name of the lock. For a job or a permit, 'redlock status NAME' shows it. Exits with 0 also if there is nothing to delete
+        #[arg(required_unless_present = "escaped", conflicts_with = "escaped")]
+        name: Option<OsString>,
+        #[arg(long, value_name = "NAME", value_parser = escaped_name, help = ESCAPED_HELP)]
+        escaped: Option<OsString>,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Let servers that lost their data vote at once for fenced locks and elections. Only if no client holds a lock
+    Bootstrap {
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Use other servers or another max_ttl for fenced locks and elections. First stop all clients and wait for max_ttl, or follow the steps in docs/operations.md
+    Reconfigure {
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+const KINDS: &str = "\
+'run x', 'run x --at-most 1' and 'once x' are different locks, and do not exclude each other.
+Their names are x, semaphore:x:1 and once:x:SLOT.";
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  the code of the program, or 128 + n if signal n ended it
+  75   not run: another client holds the lock
+  124  the lock was lost, --max-time was over, or the program could not get the terminal
+  125  not run: too few servers answered or can vote, or a setting is invalid
+  126  the program cannot be executed
+  127  the program was not found
+'once' exits with 0 if another machine runs the program or has run it.
+It records the job as done if the program exits with 0, even after a forwarded TERM or INT.
+To stop early without a record, exit with another code.
+
+The program:
+  gets the name of the lock in REDLOCK_NAME, and the text of --slot in REDLOCK_SLOT
+  gets the signals TERM, INT, HUP, QUIT, USR1 and USR2 that this command gets
+  gets TERM if the lock cannot be renewed, and has up to a quarter of the ttl to end
+  can read from the terminal, unless this command runs in the background
+When it ends, the processes that it has started are killed. Daemons continue.
+It can be another 'redlock run' or 'redlock once', if REDLOCK_PIDS is passed on.";
+
+const ESCAPED_HELP: &str =
+    r"Instead of NAME: the name with \xNN for any byte. 'redlock list' shows this option for some names";
+
+const LIST_HELP: &str = "\
+'redlock status NAME' shows the details of a lock, and 'redlock release NAME' deletes it.
+rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A release of NAME deletes both;
+one of rwlock:NAME only lets the next waiter go on.
+A lock with 'no majority seen' can still be held: its other keys may be on a server that is down.
+The list is not a snapshot. It can miss a lock that begins or ends meanwhile.
+The Redis user needs the ACL permission +scan. Exits with 125 if too few servers answer.";

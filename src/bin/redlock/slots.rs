@@ -1,0 +1,39 @@
+//! Finds the slot of a job: from the time for `--every`, or from the name of its lock.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use redlock_quorum::internal::{parse_slot_lock, slot_number};
+use redlock_quorum::{InspectError, Inspection, JobStatus, OnceJob, Redlock};
+
+/// Schedules with longer periods use the local time. They would be skipped on the day on which the clocks are changed, if their
+/// periods were counted in UTC.
+pub(crate) const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
+
+/// Returns the slot of `--every` at this moment.
+pub(crate) fn period_number(period: Duration) -> u128 {
+    if period <= MAX_UTC_PERIOD {
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        return slot_number(since_1970, period);
+    }
+    let now = jiff::ZonedDateTime::now();
+    let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
+    // Local periods have whole seconds. This is part of the data format.
+    let period = Duration::from_secs(period.as_secs());
+    slot_number(Duration::from_secs(local_seconds.unsigned_abs()), period)
+}
+
+/// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`.
+pub(crate) fn job_of(redlock: &Redlock, lock: &str) -> Option<OnceJob> {
+    parse_slot_lock(lock).map(|(name, slot)| redlock.once(name).slot(slot))
+}
+
+/// Also returns the state of the job, if this is the lock of a slot.
+pub(crate) async fn inspect(
+    redlock: &Redlock,
+    lock: &[u8],
+) -> Result<(Inspection, Option<JobStatus>), InspectError> {
+    match std::str::from_utf8(lock).ok().and_then(|lock| job_of(redlock, lock)) {
+        Some(job) => job.inspect().await.map(|status| (status.lock().clone(), Some(status))),
+        None => Ok((redlock.mutex(lock).inspect().await?, None)),
+    }
+}

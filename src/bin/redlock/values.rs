@@ -1,0 +1,100 @@
+//! Parses and checks the values of options.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::time::Duration;
+
+use redlock_quorum::internal::{
+    MAX_PERMITS, MIN_SLOT_TIME, RECORD_OF_NAMED_SLOT, check_name, parse_duration,
+};
+
+/// Reads the name of a lock, a job or a slot.
+pub(crate) fn name(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned()).map_err(|bound| format!("{text:?} must be {bound}"))
+}
+
+/// Reads the name of a job. Two jobs without a name would be the same job, and only one of them would run.
+pub(crate) fn job_name(text: &str) -> Result<String, String> {
+    if text.is_empty() {
+        return Err("the name is empty, perhaps because a variable is not set".to_owned());
+    }
+    name(text)
+}
+
+/// Reads the slot that `status` asks for.
+pub(crate) fn slot_name(text: &str) -> Result<String, String> {
+    if text.is_empty() {
+        Err("the slot is empty, perhaps because a variable is not set".to_owned())
+    } else {
+        Ok(text.to_owned())
+    }
+}
+
+/// Reads the number of `--at-most`.
+pub(crate) fn permits(text: &str) -> Result<usize, String> {
+    let permits = text.parse().ok().filter(|permits| (1..=MAX_PERMITS).contains(permits));
+    permits.ok_or_else(|| format!("must be a number from 1 to {MAX_PERMITS}"))
+}
+
+/// Reads a name in which `\xNN` stands for a byte.
+pub(crate) fn escaped_name(text: &str) -> Result<OsString, String> {
+    let mut parts = text.split('\\');
+    let mut name = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let escape = part.strip_prefix('x').and_then(|part| part.split_at_checked(2));
+        let escape = escape.filter(|(digits, _)| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
+        let (digits, rest) = escape.ok_or("each \\ must be followed by x and two hex digits")?;
+        name.push(u8::from_str_radix(digits, 16).expect("two hex digits"));
+        name.extend(rest.as_bytes());
+    }
+    Ok(OsString::from_vec(name))
+}
+
+/// Returns whether a shell would have replaced a part of this text, such as `$(date +%F)` or `$VERSION`. systemd and containers start programs without a
+/// shell, and templates use `{{ version }}`.
+pub(crate) fn is_unexpanded(text: &str) -> bool {
+    let is_variable = |letter: char| letter.is_ascii_alphanumeric() || "_({".contains(letter);
+    let mut after_dollars = text.split('$').skip(1);
+    text.contains('`') || text.contains("{{") || after_dollars.any(|rest| rest.starts_with(is_variable))
+}
+
+/// Reads a duration such as `10s`.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    /// Can be added to any point in time.
+    const MAX: Duration = Duration::from_secs(u32::MAX as u64 * 86_400);
+    let duration = parse_duration(text).ok_or(
+        "must be a whole number with one unit: ms, s, m, h or d. For example, write 90m for 1h30m or 1.5h",
+    )?;
+    if duration > MAX { Err("is too large".to_owned()) } else { Ok(duration) }
+}
+
+/// Reads how long a slot lasts, or is remembered.
+pub(crate) fn time_of_slot(text: &str) -> Result<Duration, String> {
+    let time = duration(text)?;
+    if time < MIN_SLOT_TIME { Err(format!("must be at least {MIN_SLOT_TIME:?}")) } else { Ok(time) }
+}
+
+/// Reads the period of a schedule.
+pub(crate) fn period(text: &str) -> Result<Duration, String> {
+    let period = time_of_slot(text)?;
+    // Long periods are named slots. If the record expired within one, the program could run twice.
+    if period > RECORD_OF_NAMED_SLOT {
+        return Err("must be at most 7d. For a monthly job, use --slot \"$(date +\\%Y-\\%m)\"".to_owned());
+    }
+    Ok(period)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_and_commands_that_no_shell_has_replaced_are_found() {
+        for text in ["$(date +%F)", "v$VERSION", "${VERSION}", "`date`", "{{ .Values.version }}", "$1"] {
+            assert!(is_unexpanded(text), "{text}");
+        }
+        for text in ["v42", "2026-12-24", "100 $", "a$", "50%", "{a}", "db:users", ""] {
+            assert!(!is_unexpanded(text), "{text}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Tells the user why too few servers can vote, and for how long.
+
+use std::time::Duration;
+
+use redlock_quorum::{Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, Report, Severity};
+use tokio::time::sleep;
+
+use crate::messages::warn;
+
+/// The pause between two attempts.
+pub(crate) const PAUSE: Duration = Duration::from_millis(250);
+
+/// Asks the servers. If too few can vote yet, says so, waits for them, and asks once more. Without `INFO`, each new client finds them so.
+pub(crate) async fn ask_voters<T>(ask: impl AsyncFn() -> Result<T, InspectError>) -> Result<T, InspectError> {
+    let result = ask().await;
+    let Err(InspectError::NoQuorum(report)) = &result else { return result };
+    let Some(wait) = time_to_enough_votes(report) else { return result };
+    warn(format_args!("waits {wait:.1?}, because too few servers can vote yet: {report}"));
+    // The other servers were connected a moment later, and should be in the answer, too.
+    sleep(wait + PAUSE).await;
+    ask().await
+}
+
+/// Returns `None` if waiting is not enough.
+fn time_to_enough_votes(report: &Report) -> Option<Duration> {
+    let voting = report.nodes().len() - report.unknown();
+    let mut ready_in: Vec<_> = report.nodes().iter().filter_map(NodeReport::ready_in).collect();
+    ready_in.sort_unstable();
+    ready_in.get(report.majority().checked_sub(voting + 1)?).copied()
+}
+
+/// Returns `None` unless the servers are the reason.
+pub(crate) fn why_it_waits(diagnosis: &Diagnosis, is_fenced: bool) -> Option<String> {
+    match diagnosis.voting_for_elections().filter(|_| is_fenced) {
+        Some(voting) if voting < diagnosis.majority() => {
+            let reason =
+                |node: &NodeDiagnosis| Some(format!("{}: {}", node.address(), node.election_trouble()?));
+            let reasons: Vec<_> = diagnosis.nodes().iter().filter_map(reason).collect();
+            Some(format!("too few servers can vote for fenced locks: {}", reasons.join("; ")))
+        }
+        None if diagnosis.voting() < diagnosis.majority() => {
+            Some(format!("too few servers can vote: {}", reasons(diagnosis)))
+        }
+        _ => None,
+    }
+}
+
+pub(crate) async fn explain_start(redlock: &Redlock, verbose: bool) {
+    let diagnosis = redlock.diagnose().await;
+    let missing = missing(&diagnosis);
+    for finding in diagnosis.findings().iter().filter(|finding| finding.severity() == Severity::Error) {
+        if let Some(node) = missing.iter().find(|node| finding.node() == Some(node.address())) {
+            warn(format_args!("{}: {}: {}", node.address(), finding.what(), finding.advice()));
+        }
+    }
+    if verbose && diagnosis.voting() < diagnosis.majority() {
+        explain_missing_quorum(&diagnosis);
+    }
+}
+
+/// Returns `None` if a quorum can vote, or if waiting is not enough.
+pub(crate) fn time_to_quorum(diagnosis: &Diagnosis) -> Option<Duration> {
+    let mut ready_in: Vec<_> = diagnosis.nodes().iter().filter_map(NodeDiagnosis::ready_in).collect();
+    ready_in.sort_unstable();
+    ready_in.get(diagnosis.majority().checked_sub(diagnosis.voting() + 1)?).copied()
+}
+
+pub(crate) fn explain_missing_quorum(diagnosis: &Diagnosis) {
+    let time = time_to_quorum(diagnosis).map(|time| format!(" for the next {time:.1?}")).unwrap_or_default();
+    let reasons = reasons(diagnosis);
+    warn(format_args!("no lock is available{time}, because too few servers can vote: {reasons}"));
+}
+
+fn missing(diagnosis: &Diagnosis) -> Vec<&NodeDiagnosis> {
+    diagnosis.nodes().iter().filter(|node| !node.can_vote()).collect()
+}
+
+/// Returns why each of the other servers cannot vote.
+fn reasons(diagnosis: &Diagnosis) -> String {
+    let missing = missing(diagnosis);
+    let reasons = missing.iter().map(|node| {
+        let reason = node.waits_because().or(node.trouble()).unwrap_or("may have lost locks");
+        format!("{} {reason}", node.address())
+    });
+    reasons.collect::<Vec<_>>().join(", ")
+}
