@@ -25,15 +25,13 @@ const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 pub(crate) struct Program<'a> {
     pub(crate) words: &'a [OsString],
-    pub(crate) variables: Variables,
+    pub(crate) variables: &'a Variables,
 }
 
-/// What the program learns about its lock. Variables without a value are removed: they can belong to the lock of an outer `redlock`.
-#[derive(Clone, Debug, Default)]
+/// What the program learns about its lock, besides the fencing token.
 pub(crate) struct Variables {
     pub(crate) name: String,
     pub(crate) slot: Option<String>,
-    pub(crate) token: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -97,7 +95,7 @@ pub(crate) async fn run(program: &Program<'_>, lock: Option<&LockHandle>, limits
     };
     group.set_deadline(until_deadline());
     let is_interactive = terminal::lend(group.id());
-    let mut child = match start(program, &group, is_interactive) {
+    let mut child = match start(program, lock, &group, is_interactive) {
         Ok(child) => child,
         Err(error) => return not_started(&program.words[0].to_string_lossy(), &error),
     };
@@ -195,14 +193,21 @@ fn asks_to_stop(kind: Signal) -> bool {
     matches!(kind, Signal::TERM | Signal::INT)
 }
 
-fn start(program: &Program<'_>, group: &ProcessGroup, is_interactive: bool) -> std::io::Result<Child> {
+fn start(
+    program: &Program<'_>,
+    lock: Option<&LockHandle>,
+    group: &ProcessGroup,
+    is_interactive: bool,
+) -> std::io::Result<Child> {
     let mut command = Command::new(&program.words[0]);
     command.args(&program.words[1..]);
-    let Variables { name, slot, token } = &program.variables;
+    let Variables { name, slot } = program.variables;
+    let token = lock.and_then(LockHandle::fencing_token).map(|token| token.as_u64().to_string());
     for (variable, text) in [("NAME", Some(name)), ("SLOT", slot.as_ref()), ("TOKEN", token.as_ref())] {
         let variable = format!("REDLOCK_{variable}");
         match text {
             Some(text) => command.env(variable, text),
+            // It can belong to the lock of an outer `redlock`.
             None => command.env_remove(variable),
         };
     }

@@ -1,93 +1,160 @@
 //! What `run` and `once` share: the wait for the lock, the start of the program, and the end without a lock.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::OnceCell;
+use std::error::Error;
 use std::ffi::OsString;
 use std::future::pending;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use futures::future::join;
-use redlock_quorum::{LockHandle, LossCause, Redlock};
+use redlock_quorum::internal::printable;
+use redlock_quorum::{AcquireError, ConnectError, LockHandle, LossCause, Redlock, RedlockBuilder, RunError};
 use tokio::time::{sleep, timeout};
 
 use crate::child::{self, Ended, Limits, Program, Variables};
-use crate::connect::TimeLimit;
+use crate::connect::{TimeLimit, connect};
+use crate::exit::{CommandError, EXIT_STOPPED};
 use crate::messages::warn;
 use crate::sighting::Sighting;
 use crate::signals;
-use crate::values::duration;
+use crate::values::{duration, is_unexpanded};
 use crate::voters::{PAUSE, explain_start, why_it_waits};
+
+/// How long a command waits for a lock before it reports problems of the servers, and how often it checks again.
+const SILENT_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
 pub(crate) struct ProgramOptions {
     /// Send TERM to the program after this time, for example 1h. It then has the time of --grace to end
     #[arg(long, value_name = "TIME", value_parser = duration)]
-    pub(crate) max_time: Option<Duration>,
+    max_time: Option<Duration>,
     /// How long the program may continue after the signal TERM or INT. Then it is killed
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
-    pub(crate) grace: Duration,
+    grace: Duration,
     /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of the wait. It does not run beside a holder that was just seen
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = IfUnreachable::Fail)]
-    pub(crate) if_unreachable: IfUnreachable,
+    if_unreachable: IfUnreachable,
     /// Print who holds the lock, how long the wait was, and why the program does not run
     #[arg(short, long)]
     pub(crate) verbose: bool,
-    #[arg(skip = Instant::now())]
-    pub(crate) started: Instant,
-    /// Whether the wait for the lock is over.
-    #[arg(skip)]
-    pub(crate) has_started: Cell<bool>,
-    #[arg(skip)]
-    pub(crate) sighting: Sighting,
-    #[arg(skip)]
-    pub(crate) lock: OnceCell<LockHandle>,
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
-    pub(crate) program: Vec<OsString>,
+    program: Vec<OsString>,
 }
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
-pub(crate) enum IfUnreachable {
+enum IfUnreachable {
     Fail,
     Run,
 }
 
-impl ProgramOptions {
-    /// Awaits a call that acquires a lock and runs the program. Meanwhile, explains the wait and handles signals. `watch` updates the
-    /// sighting, and runs only if the program may start without a lock.
+/// One call of `run` or `once`.
+pub(crate) struct Launch<'a> {
+    options: &'a ProgramOptions,
+    variables: Variables,
+    waits_since: Instant,
+    pub(crate) limit: TimeLimit,
+    pub(crate) sighting: Sighting,
+    /// Set when the program starts.
+    lock: OnceCell<LockHandle>,
+}
+
+impl<'a> Launch<'a> {
+    /// `max_wait` counts from now.
+    pub(crate) fn new(options: &'a ProgramOptions, variables: Variables, max_wait: Option<Duration>) -> Self {
+        let waits_since = Instant::now();
+        let limit = TimeLimit::of(max_wait, waits_since);
+        Launch {
+            options,
+            variables,
+            waits_since,
+            limit,
+            sighting: Sighting::default(),
+            lock: OnceCell::new(),
+        }
+    }
+
+    pub(crate) async fn connect(&self, builder: &RedlockBuilder) -> Result<Redlock, ConnectError> {
+        warn_if_unexpanded(&self.variables);
+        connect(builder, self.limit, self.options.verbose).await
+    }
+
+    /// Whether the program has started under the lock.
+    pub(crate) fn has_started(&self) -> bool {
+        self.lock.get().is_some()
+    }
+
+    /// Awaits `call`, which acquires a lock and runs the program. Meanwhile, explains the wait and handles
+    /// signals. `watch` updates the sighting, and runs only if the program may start without a lock.
     pub(crate) async fn supervise<T>(
         &self,
         redlock: &Redlock,
-        limit: TimeLimit,
         is_fenced: bool,
         watch: impl Future,
-        run: impl Future<Output = T>,
+        call: impl Future<Output = T>,
     ) -> T {
         let watch = async {
-            if self.if_unreachable == IfUnreachable::Run {
+            if self.options.if_unreachable == IfUnreachable::Run {
                 watch.await;
             }
             pending().await
         };
-        let run = async {
+        let watched = async {
             tokio::select! {
                 biased;
                 never = watch => never,
-                result = run => result,
+                result = call => result,
             }
         };
-        signals::release_on_signal(redlock, &self.has_started, explain(redlock, self, limit, is_fenced, run))
-            .await
+        let explain_later = async {
+            self.explain_long_wait(redlock, is_fenced).await;
+            pending().await
+        };
+        let explained = async {
+            tokio::select! {
+                biased;
+                (result, ()) = join(watched, self.explain_start_in_time(redlock)) => result,
+                never = explain_later => never,
+            }
+        };
+        signals::release_on_signal(redlock, || self.has_started(), explained).await
     }
 
-    pub(crate) async fn run_locked(
-        &self,
-        redlock: &Redlock,
-        lock: LockHandle,
-        variables: Variables,
-    ) -> Ended {
+    async fn explain_start_in_time(&self, redlock: &Redlock) {
+        let explained = explain_start(redlock, self.options.verbose);
+        match self.limit {
+            // A server that hangs must not delay the end of the command.
+            TimeLimit::Until(_) => _ = timeout(self.limit.left(), explained).await,
+            TimeLimit::Once | TimeLimit::Never => explained.await,
+        }
+    }
+
+    /// Until the program starts, prints each new reason why the servers give no lock.
+    async fn explain_long_wait(&self, redlock: &Redlock, is_fenced: bool) {
+        let mut told = String::new();
+        // The time to connect counts, but the first attempt needs a moment.
+        sleep(SILENT_FOR.saturating_sub(self.waits_since.elapsed()).max(PAUSE)).await;
+        while !self.has_started() {
+            let why = why_it_waits(&redlock.diagnose().await, is_fenced);
+            if let Some(why) = why
+                && why != told
+                && !self.has_started()
+            {
+                warn(format_args!("still waits, because {why}"));
+                told = why;
+            }
+            sleep(SILENT_FOR).await;
+        }
+    }
+
+    pub(crate) async fn run_locked(&self, redlock: &Redlock, lock: LockHandle) -> Ended {
         let lock = self.lock.get_or_init(|| lock);
-        let ended = self.run(Some(lock), variables).await;
+        if self.options.verbose {
+            warn(format_args!("got the lock after {:.1?}", self.waits_since.elapsed()));
+        }
+        let ended = self.run(Some(lock)).await;
         if matches!(ended, Ended::Lost) {
             // Requests of the program can still be in flight. Unlike a release, this leaves the keys to expire.
             redlock.shutdown(Duration::ZERO).await;
@@ -95,7 +162,48 @@ impl ProgramOptions {
         ended
     }
 
-    pub(crate) fn effect_of_loss(&self) -> String {
+    pub(crate) async fn after_connect_error(&self, error: ConnectError) -> Result<ExitCode, CommandError> {
+        match error {
+            ConnectError::NoQuorum { .. } => self.fail_or_run_unlocked(error).await,
+            _ => Err(error.into()),
+        }
+    }
+
+    pub(crate) async fn after_run_error(
+        &self,
+        error: RunError,
+        conflict_exit_code: u8,
+    ) -> Result<ExitCode, CommandError> {
+        match error {
+            RunError::Lost => {
+                let name = printable(&self.variables.name);
+                warn(format_args!("the lock of {name} was lost{}", self.effect_of_loss()));
+                Ok(ExitCode::from(EXIT_STOPPED))
+            }
+            RunError::Acquire(error @ AcquireError::NoQuorum(_)) => {
+                if self.sighting.may_be_valid() {
+                    warn(format_args!(
+                        "not run, because another client was seen with the lock, and may still hold it: {error}"
+                    ));
+                    return Ok(ExitCode::from(conflict_exit_code));
+                }
+                self.fail_or_run_unlocked(error).await
+            }
+            error => Err(error.into()),
+        }
+    }
+
+    async fn fail_or_run_unlocked(&self, error: impl Error) -> Result<ExitCode, CommandError> {
+        match self.options.if_unreachable {
+            IfUnreachable::Fail => Err(error.into()),
+            IfUnreachable::Run => {
+                warn(format_args!("runs the program without a lock: {error}"));
+                Ok(self.run(None).await.exit_code())
+            }
+        }
+    }
+
+    fn effect_of_loss(&self) -> String {
         let cause = match self.lock.get().and_then(LockHandle::loss_cause) {
             None => return " before the program started".to_owned(),
             Some(LossCause::KeysGone) => {
@@ -109,53 +217,25 @@ impl ProgramOptions {
         format!(", so the program was stopped if it still ran: {cause}")
     }
 
-    pub(crate) async fn run(&self, lock: Option<&LockHandle>, variables: Variables) -> Ended {
-        self.has_started.set(true);
-        if self.verbose && lock.is_some() {
-            warn(format_args!("got the lock after {:.1?}", self.started.elapsed()));
-        }
-        let limits = Limits { max_time: self.max_time, grace: self.grace };
-        child::run(&Program { words: &self.program, variables }, lock, limits).await
+    async fn run(&self, lock: Option<&LockHandle>) -> Ended {
+        let program = Program { words: &self.options.program, variables: &self.variables };
+        let limits = Limits { max_time: self.options.max_time, grace: self.options.grace };
+        child::run(&program, lock, limits).await
     }
 }
 
-/// How long a command waits for a lock before it tells problems of the servers, and how often it looks again.
-const SILENT_FOR: Duration = Duration::from_secs(3);
-
-/// Waits for the result of `run`. Prints which servers can never vote, and why no lock is available while the program has not started.
-/// With `verbose`, also prints at once why no lock is available yet.
-async fn explain<T>(
-    redlock: &Redlock,
-    program: &ProgramOptions,
-    limit: TimeLimit,
-    is_fenced: bool,
-    run: impl Future<Output = T>,
-) -> T {
-    let later = async {
-        let mut told = String::new();
-        // The time to connect counts, but the first attempt needs a moment.
-        sleep(SILENT_FOR.saturating_sub(program.started.elapsed()).max(PAUSE)).await;
-        while !program.has_started.get() {
-            let why = why_it_waits(&redlock.diagnose().await, is_fenced);
-            if let Some(why) = why.filter(|why| *why != told && !program.has_started.get()) {
-                warn(format_args!("still waits, because {why}"));
-                told = why;
-            }
-            sleep(SILENT_FOR).await;
-        }
-        pending::<()>().await;
-    };
-    let start = async {
-        let explained = explain_start(redlock, program.verbose);
-        match limit {
-            // A server that hangs must not delay the end of the command.
-            TimeLimit::Until(_) => _ = timeout(limit.left(), explained).await,
-            TimeLimit::Once | TimeLimit::Never => explained.await,
-        }
-    };
-    tokio::select! {
-        biased;
-        (result, ()) = join(run, start) => result,
-        () = later => unreachable!("it waits forever"),
+/// Warns if the name or the slot contains a variable or a command that no shell has replaced.
+fn warn_if_unexpanded(Variables { name, slot }: &Variables) {
+    if is_unexpanded(name) {
+        warn(format_args!("no shell has replaced the text {}: it is used as the name", printable(name)));
+    }
+    if let Some(slot) = slot
+        && is_unexpanded(slot)
+    {
+        warn(format_args!(
+            "no shell has replaced the text {} of --slot, so it is always the same: the program runs once, \
+             and then never again. Start redlock in a shell, or use --every",
+            printable(slot)
+        ));
     }
 }

@@ -61,11 +61,12 @@ async fn explain_empty(redlock: &Redlock, connection: &ConnectionOptions, prefix
         if redlock.locks(&slots, 1).await.is_ok_and(|found| !found.locks().is_empty()) {
             return warn(format_args!("a job with this name is running: try {}", list(slots.as_bytes())));
         }
-        let [job, permit] = [slot_lock("NAME", "SLOT").into(), permit_lock(b"NAME", 1)];
+        let job = slot_lock("NAME", "SLOT");
+        let permit = permit_lock(b"NAME", 1);
         warn(format_args!(
             "no name begins with {}. Names do not include the namespace; a job is {}, and a permit {}. To see all: {}",
             printable(&String::from_utf8_lossy(prefix)),
-            shell_word(&job),
+            shell_word(job.as_bytes()),
             shell_word(&permit),
             list(b"")
         ));

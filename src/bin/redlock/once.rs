@@ -1,21 +1,35 @@
-//! Jobs that run once for each slot.
+//! `redlock once`: runs a program once for each slot.
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use redlock_quorum::internal::{job_lock, printable, slot_lock};
+use futures::future::join_all;
+use redlock_quorum::internal::{job_lock, slot_lock};
 use redlock_quorum::{Once, OnceJob, Redlock, Skipped};
 
 use crate::child::{Ended, Variables};
-use crate::exit::EXIT_HELD;
+use crate::exit::{CommandError, EXIT_HELD};
+use crate::launch::{Launch, ProgramOptions};
 use crate::messages::{shell_word, warn};
 use crate::settings::ConnectionOptions;
 use crate::slots::{MAX_UTC_PERIOD, period_number};
-use crate::values::{is_unexpanded, name, period, time_of_slot};
+use crate::values::{job_name, name, period, time_of_slot};
+
+#[derive(Args)]
+pub(crate) struct OnceOptions {
+    /// The name of the job
+    #[arg(value_parser = job_name)]
+    name: String,
+    #[command(flatten)]
+    job: JobOptions,
+    #[command(flatten)]
+    program: ProgramOptions,
+}
 
 #[derive(Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct SlotOptions {
+struct SlotOptions {
     /// Run the program once in each period, for example 5m. 5m means 14:00, 14:05 and so on. Periods above 1h use the local time
     #[arg(long, value_name = "TIME", value_parser = period)]
     every: Option<Duration>,
@@ -25,7 +39,7 @@ pub(crate) struct SlotOptions {
 }
 
 #[derive(Args)]
-pub(crate) struct JobOptions {
+struct JobOptions {
     #[command(flatten)]
     slot: SlotOptions,
     /// With --slot: run the program again after this time, from 1s. Skipped calls do not extend it. Use it on all machines. Default: seven
@@ -44,23 +58,42 @@ pub(crate) struct JobOptions {
     at_most_once: bool,
 }
 
-impl JobOptions {
-    pub(crate) fn variables(&self, name: &str) -> Variables {
-        Variables { name: name.to_owned(), slot: self.slot.slot.clone(), token: None }
+pub(crate) async fn once(
+    options: &OnceOptions,
+    connection: &ConnectionOptions,
+) -> Result<ExitCode, CommandError> {
+    let OnceOptions { name, job: job_options, program } = options;
+    let variables = Variables { name: name.clone(), slot: job_options.slot.slot.clone() };
+    let launch = Launch::new(program, variables, None);
+    let redlock = match launch.connect(&connection.builder()?).await {
+        Ok(redlock) => redlock,
+        Err(error) => return launch.after_connect_error(error).await,
+    };
+    if program.verbose {
+        job_options.explain_wait(&redlock, name).await;
     }
 
-    /// Prints a warning if the slot is always the same text.
-    pub(crate) fn check(&self) {
-        if let Some(slot) = self.slot.slot.as_deref().filter(|slot| is_unexpanded(slot)) {
-            warn(format_args!(
-                "no shell has replaced the text {} of --slot, so it is always the same: the program runs once, and then never again. Start redlock in a shell, or use --every",
-                printable(slot)
-            ));
+    let job = job_options.job(&redlock, name);
+    let lock_name = job_options.lock_name(name);
+    let call = job.clone().run(async |lock| launch.run_locked(&redlock, lock).await.into_result());
+    let conflicts = job_options.conflicts(name);
+    let watch = join_all(conflicts.iter().map(|lock| launch.sighting.look(&redlock, lock)));
+    let outcome = match launch.supervise(&redlock, false, watch, call).await {
+        Ok(outcome) => outcome,
+        Err(error) => return launch.after_run_error(error, job_options.conflict_exit_code()).await,
+    };
+    job_options.explain(&outcome, &job, &lock_name, connection, program.verbose).await;
+    match outcome {
+        Once::Ran(Ok(ended) | Err(ended)) | Once::NotRecorded(Ok(ended) | Err(ended)) => {
+            Ok(ended.exit_code())
         }
+        Once::Skipped(_) => Ok(ExitCode::SUCCESS),
     }
+}
 
+impl JobOptions {
     /// Returns the name of the lock of the present slot. Unlike [`OnceJob::inspect`], it does not need the servers.
-    pub(crate) fn lock_name(&self, name: &str) -> String {
+    fn lock_name(&self, name: &str) -> String {
         let slot = match self.slot.every {
             Some(period) => period_number(period).to_string(),
             None => self.slot.slot.clone().unwrap_or_default(),
@@ -69,17 +102,23 @@ impl JobOptions {
     }
 
     /// Returns the locks whose holder would keep this job from starting. A job that waits goes on only when it has the lock of its slot.
-    pub(crate) fn conflicts(&self, name: &str) -> impl Iterator<Item = String> {
-        let shared = self.no_overlap.then(|| job_lock(name));
-        (!self.wait).then(|| self.lock_name(name)).into_iter().chain(shared)
+    fn conflicts(&self, name: &str) -> Vec<String> {
+        let mut locks = Vec::new();
+        if !self.wait {
+            locks.push(self.lock_name(name));
+        }
+        if self.no_overlap {
+            locks.push(job_lock(name));
+        }
+        locks
     }
 
     /// With `--wait`, the code 0 would mean that the job is done.
-    pub(crate) fn conflict_exit_code(&self) -> u8 {
+    fn conflict_exit_code(&self) -> u8 {
         if self.wait { EXIT_HELD } else { 0 }
     }
 
-    pub(crate) fn job(&self, redlock: &Redlock, name: &str) -> OnceJob {
+    fn job(&self, redlock: &Redlock, name: &str) -> OnceJob {
         let mut job = redlock.once(name);
         job = match (self.slot.every, &self.slot.slot) {
             (Some(period), _) if period > MAX_UTC_PERIOD => job.slot(period_number(period).to_string()),
@@ -102,7 +141,7 @@ impl JobOptions {
     }
 
     /// Prints which machine runs the job, if this command is going to wait for it.
-    pub(crate) async fn explain_wait(&self, redlock: &Redlock, name: &str) {
+    async fn explain_wait(&self, redlock: &Redlock, name: &str) {
         if !self.wait {
             return;
         }
@@ -116,7 +155,7 @@ impl JobOptions {
     }
 
     /// Prints why the program did not run, may run again, or will not run again. `lock` belongs to the slot in which the call began.
-    pub(crate) async fn explain(
+    async fn explain(
         &self,
         outcome: &Once<Result<Ended, Ended>>,
         job: &OnceJob,

@@ -21,7 +21,8 @@ pub(crate) async fn release(
     name: &OsStr,
     yes: bool,
 ) -> Result<ExitCode, CommandError> {
-    let (mutex, shown) = (redlock.mutex(name.as_bytes()), printable(&name.to_string_lossy()));
+    let mutex = redlock.mutex(name.as_bytes());
+    let shown = printable(&name.to_string_lossy());
     let job = name.to_str().and_then(|name| job_of(redlock, name));
     let found = mutex.inspect().await?;
     let is_done = match &job {
@@ -48,7 +49,9 @@ pub(crate) async fn release(
     if is_locked || !is_done {
         print(format_args!("{shown}: {found}"));
     }
-    gate.iter().for_each(|gate| print(format_args!("{shown}: {gate}")));
+    if let Some(gate) = &gate {
+        print(format_args!("{shown}: {gate}"));
+    }
     let mut warning = String::new();
     if is_locked {
         warning += "Two clients can work at the same time if the holder still runs. ";

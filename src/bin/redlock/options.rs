@@ -1,17 +1,14 @@
 //! The command line and its help.
 
 use std::ffi::OsString;
-use std::time::Duration;
 
 use clap::{ArgGroup, Parser, Subcommand};
 
-use crate::exit::EXIT_HELD;
-use crate::kind::KindOptions;
-use crate::launch::ProgramOptions;
-use crate::once::JobOptions;
+use crate::once::OnceOptions;
+use crate::run::RunOptions;
 use crate::settings::ConnectionOptions;
 use crate::status::SlotQuestion;
-use crate::values::{duration, escaped_name, job_name, name, permits};
+use crate::values::{escaped_name, permits};
 
 #[derive(Parser)]
 #[command(
@@ -60,35 +57,10 @@ pub(crate) struct Options {
 pub(crate) enum Verb {
     /// Run a program while it holds the lock. Waits until the lock is free
     #[command(after_help = format!("{KINDS}\n\n{EXIT_CODES}"))]
-    Run {
-        /// The name of the lock
-        #[arg(value_parser = name)]
-        name: String,
-        /// Do not wait if another client holds the lock, or if the servers do not answer
-        #[arg(short, long)]
-        nonblock: bool,
-        /// Wait no longer than this, for example 30s. Includes the time to reach the servers, which ends after about 10s
-        #[arg(short, long, value_name = "TIME", value_parser = duration, conflicts_with = "nonblock")]
-        wait: Option<Duration>,
-        /// The exit code if another client holds the lock
-        #[arg(short = 'E', long, value_name = "CODE", default_value_t = EXIT_HELD)]
-        conflict_exit_code: u8,
-        #[command(flatten)]
-        kind: KindOptions,
-        #[command(flatten)]
-        program: ProgramOptions,
-    },
+    Run(RunOptions),
     /// Run a scheduled program on one of several machines
     #[command(after_help = format!("{KINDS}\n\n{EXIT_CODES}"))]
-    Once {
-        /// The name of the job
-        #[arg(value_parser = job_name)]
-        name: String,
-        #[command(flatten)]
-        job: JobOptions,
-        #[command(flatten)]
-        program: ProgramOptions,
-    },
+    Once(OnceOptions),
     /// Show which locks are held, and by whom
     #[command(after_help = LIST_HELP)]
     List {

@@ -39,7 +39,17 @@ impl ConnectionOptions {
         format!("{}{config}", format!("redlock {verb} {word}").trim_end())
     }
 
+    /// Reads the settings, and warns of probable mistakes in them.
     pub(crate) fn builder(&self) -> Result<RedlockBuilder, CommandError> {
+        let builder = self.builder_without_findings()?;
+        for finding in builder.findings() {
+            warn(format_args!("{}: {}", finding.what(), finding.advice()));
+        }
+        Ok(builder)
+    }
+
+    /// For a caller that prints the findings itself.
+    pub(crate) fn builder_without_findings(&self) -> Result<RedlockBuilder, CommandError> {
         let default = Path::new(DEFAULT_FILE);
         if self.config.is_some() {
             warn_of_variables("--config is used");

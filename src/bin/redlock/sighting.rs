@@ -43,10 +43,10 @@ impl Sighting {
         redlock: &Redlock,
         name: &str,
         kind: &KindOptions,
-        has_started: &Cell<bool>,
+        has_started: impl Fn() -> bool,
     ) {
         let mut pause = MIN_PAUSE;
-        while !has_started.get() {
+        while !has_started() {
             self.record(conflict(redlock, name, kind).await);
             sleep(pause).await;
             pause = MAX_PAUSE.min(pause * 2);

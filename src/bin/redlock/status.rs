@@ -1,16 +1,16 @@
-//! `redlock status NAME`: shows the holder of a lock, whether a job has run, and what else has this name.
+//! `redlock status`: shows the state of the servers, the holders of a lock, or whether a job has run.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use futures::future::join;
-use redlock_quorum::Redlock;
-use redlock_quorum::internal::{parse_slot_lock, slot_lock};
+use redlock_quorum::internal::{parse_slot_lock, permit_lock, slot_lock, start_client};
+use redlock_quorum::{Redlock, RedlockBuilder};
 
 use crate::exit::CommandError;
 use crate::gate::Gate;
-use crate::json::{named_state_as_json, print_json};
+use crate::json::{diagnosis_as_json, named_state_as_json, print_json};
 use crate::messages::{print, shell_word};
 use crate::related::{self, Candidate, Related};
 use crate::settings::ConnectionOptions;
@@ -31,19 +31,60 @@ pub(crate) struct SlotQuestion {
 impl SlotQuestion {
     /// Returns the lock that the operator asks about, and what else to look for.
     fn locks(&self, name: &[u8]) -> Result<(Vec<u8>, Vec<Candidate>), CommandError> {
-        let (text, period) = (std::str::from_utf8(name), self.every.map(period_number));
+        let text = std::str::from_utf8(name).ok();
+        let period = self.every.map(period_number);
         let Some(slot) = period.map(|number| number.to_string()).or_else(|| self.slot.clone()) else {
-            let job = text.ok().and_then(parse_slot_lock);
-            let others = job.map_or_else(|| Candidate::all(name), |(job, _)| vec![Candidate::job(&job)]);
+            let others = match text.and_then(parse_slot_lock) {
+                Some((job, _)) => vec![Candidate::job(&job)],
+                None => Candidate::all(name),
+            };
             return Ok((name.to_vec(), others));
         };
-        let job = text.map_err(|_| CommandError("the name of a job must be UTF-8".to_owned()))?;
-        let previous = period.map(|number| Candidate::previous_period(job, number));
-        Ok((slot_lock(job, &slot).into(), previous.into_iter().chain([Candidate::job(job)]).collect()))
+        let job = text.ok_or_else(|| CommandError("the name of a job must be UTF-8".to_owned()))?;
+        let mut others = Vec::new();
+        if let Some(number) = period {
+            others.push(Candidate::previous_period(job, number));
+        }
+        others.push(Candidate::job(job));
+        Ok((slot_lock(job, &slot).into(), others))
     }
 }
 
-pub(crate) async fn status(
+pub(crate) async fn of_servers(builder: RedlockBuilder, as_json: bool) -> Result<ExitCode, CommandError> {
+    let (redlock, ready) = start_client(builder)?;
+    // The status is most useful if the servers are down.
+    let _ = ready.await;
+    let diagnosis = redlock.diagnose().await;
+    if as_json {
+        print_json(&diagnosis_as_json(&diagnosis));
+    } else {
+        print(format_args!("{diagnosis:#}"));
+    }
+    let is_healthy = diagnosis.voting() >= diagnosis.majority() && !diagnosis.has_split_sentinels();
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+pub(crate) async fn of_semaphore(
+    redlock: &Redlock,
+    name: &[u8],
+    count: usize,
+    as_json: bool,
+) -> Result<ExitCode, CommandError> {
+    let semaphore = redlock.semaphore(name, count);
+    let permits = ask_voters(async || semaphore.inspect().await).await?;
+    if as_json {
+        let state = |(permit, number)| named_state_as_json(&permit_lock(name, number), permit, None);
+        print_json(&permits.iter().zip(1..).map(state).collect());
+    } else {
+        let held = permits.iter().filter(|permit| permit.by_majority()).count();
+        print(format_args!("{held} of {} permits are held", permits.len()));
+        permits.iter().for_each(print);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Also shows what else has this name.
+pub(crate) async fn of_lock(
     redlock: &Redlock,
     connection: &ConnectionOptions,
     name: &[u8],
@@ -75,7 +116,9 @@ pub(crate) async fn status(
         None if is_free => print("no lock has exactly this name"),
         None => print(format_args!("{state:#}")),
     }
-    gate.iter().for_each(print);
+    if let Some(gate) = gate {
+        print(gate);
+    }
     related.iter().for_each(|related| print(related.in_words(connection)));
     Ok(ExitCode::SUCCESS)
 }

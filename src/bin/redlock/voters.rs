@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::messages::warn;
 
-/// The pause between two attempts.
+/// A moment in which healthy servers connect and reply. Also the backoff between two connects.
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 
 /// Asks the servers. If too few can vote yet, says so, waits for them, and asks once more. Without `INFO`, each new client finds them so.
@@ -45,6 +45,7 @@ pub(crate) fn why_it_waits(diagnosis: &Diagnosis, is_fenced: bool) -> Option<Str
     }
 }
 
+/// Prints which servers can never vote. With `verbose`, also prints why no lock is available yet.
 pub(crate) async fn explain_start(redlock: &Redlock, verbose: bool) {
     let diagnosis = redlock.diagnose().await;
     let missing = missing(&diagnosis);
