@@ -6,8 +6,9 @@ use std::process::ExitCode;
 use redlock_quorum::RestartProtection;
 
 use crate::exit::CommandError;
+use crate::locked::{once, run};
+use crate::operator::{change, list, status};
 use crate::options::{Options, Verb};
-use crate::{list, once, operator, run, status};
 
 pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> {
     let Options { connection, verb } = options;
@@ -35,15 +36,15 @@ pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> 
             // `release` acquires nothing, and a server that may have lost keys can still show and delete those
             // that it has. During a wait for its vote, a healthy successor could get the lock.
             let redlock = connection.builder()?.restart_protection(RestartProtection::Off).connect().await?;
-            operator::release(&redlock, &connection, &name, yes).await
+            change::release(&redlock, &connection, &name, yes).await
         }
         Verb::Bootstrap { yes } => {
             let redlock = connection.builder()?.connect().await?;
-            operator::bootstrap(&redlock, yes).await
+            change::bootstrap(&redlock, yes).await
         }
         Verb::Reconfigure { yes } => {
             let redlock = connection.builder()?.connect().await?;
-            operator::reconfigure(&redlock, yes).await
+            change::reconfigure(&redlock, yes).await
         }
     }
 }

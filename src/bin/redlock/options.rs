@@ -4,10 +4,10 @@ use std::ffi::OsString;
 
 use clap::{ArgGroup, Parser, Subcommand};
 
-use crate::once::OnceOptions;
-use crate::run::RunOptions;
+use crate::locked::once::OnceOptions;
+use crate::locked::run::RunOptions;
+use crate::operator::status::SlotQuestion;
 use crate::settings::ConnectionOptions;
-use crate::status::SlotQuestion;
 use crate::values::{escaped_name, permits};
 
 #[derive(Parser)]

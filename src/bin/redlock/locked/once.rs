@@ -8,10 +8,10 @@ use futures::future::join_all;
 use redlock_quorum::internal::{job_lock, slot_lock};
 use redlock_quorum::{Once, OnceJob, Redlock, Skipped};
 
-use crate::child::{Ended, Variables};
 use crate::exit::{CommandError, EXIT_HELD};
-use crate::launch::{Launch, ProgramOptions};
+use crate::locked::launch::{Launch, ProgramOptions};
 use crate::messages::{shell_word, warn};
+use crate::process::child::{Ended, Variables};
 use crate::settings::ConnectionOptions;
 use crate::slots::{MAX_UTC_PERIOD, period_number};
 use crate::values::{job_name, name, period, time_of_slot};

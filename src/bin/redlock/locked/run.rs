@@ -7,12 +7,12 @@ use clap::Args;
 use redlock_quorum::internal::printable;
 use redlock_quorum::{AcquireError, Redlock, RunError};
 
-use crate::child::Variables;
 use crate::exit::{CommandError, EXIT_HELD};
 use crate::gate::Gate;
-use crate::kind::KindOptions;
-use crate::launch::{Launch, ProgramOptions};
+use crate::locked::kind::KindOptions;
+use crate::locked::launch::{Launch, ProgramOptions};
 use crate::messages::warn;
+use crate::process::child::Variables;
 use crate::settings::ConnectionOptions;
 use crate::values::{duration, name};
 

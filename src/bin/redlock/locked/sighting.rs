@@ -11,7 +11,7 @@ use redlock_quorum::{Inspection, Redlock};
 use tokio::time::sleep;
 
 use crate::gate::Gate;
-use crate::kind::KindOptions;
+use crate::locked::kind::KindOptions;
 
 /// The pause between two inspections doubles from the minimum, because a lock can have a new holder right after the first one.
 const MIN_PAUSE: Duration = Duration::from_millis(50);

@@ -11,7 +11,7 @@ use redlock_quorum::internal::printable;
 use crate::exit::CommandError;
 use crate::gate::Gate;
 use crate::messages::{print, warn};
-use crate::related::{self, Candidate, Related};
+use crate::operator::related::{self, Candidate, Related};
 use crate::settings::ConnectionOptions;
 use crate::slots::job_of;
 

@@ -15,10 +15,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::exit::EXIT_STOPPED;
 use crate::messages::warn;
-use crate::signals::Signals;
-use crate::terminal;
-use crate::terminal::BorrowedTerminal;
-use crate::watchdog::ProcessGroup;
+use crate::process::signals::Signals;
+use crate::process::terminal;
+use crate::process::terminal::BorrowedTerminal;
+use crate::process::watchdog::ProcessGroup;
 
 /// Longer than any program runs.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);

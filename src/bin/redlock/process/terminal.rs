@@ -13,8 +13,8 @@ use rustix::process::{
 };
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
-use crate::signals::end_by;
-use crate::watchdog::this_program;
+use crate::process::signals::end_by;
+use crate::process::watchdog::this_program;
 
 /// The first argument of the process that takes the terminal back.
 const TAKE_BACK: &str = "__terminal";

@@ -13,12 +13,12 @@ use redlock_quorum::internal::printable;
 use redlock_quorum::{AcquireError, ConnectError, LockHandle, LossCause, Redlock, RedlockBuilder, RunError};
 use tokio::time::{sleep, timeout};
 
-use crate::child::{self, Ended, Limits, Program, Variables};
-use crate::connect::{TimeLimit, connect};
 use crate::exit::{CommandError, EXIT_STOPPED};
+use crate::locked::connect::{TimeLimit, connect};
+use crate::locked::sighting::Sighting;
 use crate::messages::warn;
-use crate::sighting::Sighting;
-use crate::signals;
+use crate::process::child::{self, Ended, Limits, Program, Variables};
+use crate::process::signals;
 use crate::values::{duration, is_unexpanded};
 use crate::voters::{PAUSE, explain_start, why_it_waits};
 

@@ -6,10 +6,10 @@ use std::process::{ExitCode, ExitStatus};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 
-use crate::child::exit_code;
 use crate::exit::CommandError;
-use crate::signals::Signals;
-use crate::{terminal, watchdog};
+use crate::process::child::exit_code;
+use crate::process::signals::Signals;
+use crate::process::{terminal, watchdog};
 
 pub(crate) async fn run() -> Result<ExitCode, CommandError> {
     let mut signals = Signals::new();

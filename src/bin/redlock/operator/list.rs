@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::exit::CommandError;
 use crate::json::{hex_if_binary, millis, print_json, state_as_json};
 use crate::messages::{print, shell_word, warn};
-use crate::related::{Candidate, Related};
+use crate::operator::related::{Candidate, Related};
 use crate::settings::ConnectionOptions;
 use crate::voters::ask_voters;
 

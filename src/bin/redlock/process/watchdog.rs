@@ -15,8 +15,8 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_current_process_group, kill_process_group, test_kill_process_group};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::processes::Process;
-use crate::signals::{FORWARDED, handle};
+use crate::process::signals::{FORWARDED, handle};
+use crate::process::table::Process;
 
 /// The first argument of the watchdog.
 const WATCHDOG: &str = "__watchdog";

@@ -12,7 +12,7 @@ use crate::exit::CommandError;
 use crate::gate::Gate;
 use crate::json::{diagnosis_as_json, named_state_as_json, print_json};
 use crate::messages::{print, shell_word};
-use crate::related::{self, Candidate, Related};
+use crate::operator::related::{self, Candidate, Related};
 use crate::settings::ConnectionOptions;
 use crate::slots::{inspect, period_number};
 use crate::values::{period, slot_name};

@@ -1,0 +1,6 @@
+//! The verbs for operators. `list.rs` and `status.rs` only read, and `change.rs` has those that write.
+
+pub(crate) mod change;
+pub(crate) mod list;
+mod related;
+pub(crate) mod status;
