@@ -71,34 +71,53 @@ fn layers_use_only_lower_layers() {
 /// wrong file.
 #[test]
 fn no_files_import_each_other() {
-    let paths = files(&["api", "client", "config", "node", "protocol", "system", "testing"]);
-    let texts = paths.iter().map(|path| (module(path), code(path)));
+    let library =
+        import_graph("src", &files(&["api", "client", "config", "node", "protocol", "system", "testing"]));
+    assert!(library["client::claim"].contains("client::context"), "imports are not found: {library:?}");
+    assert_no_cycle(library);
+
+    let command = import_graph("src/bin/redlock", &files(&["bin/redlock"]));
+    assert!(command["main"].contains("dispatch"), "imports are not found: {command:?}");
+    assert_no_cycle(command);
+}
+
+/// Each module, and those that it imports.
+type ImportGraph = BTreeMap<String, BTreeSet<String>>;
+
+/// `source` is the folder of the crate.
+fn import_graph(source: &str, paths: &[PathBuf]) -> ImportGraph {
+    let texts = paths.iter().map(|path| (module(source, path), code(path)));
     let texts: BTreeMap<String, String> = texts
         .map(|(module, lines)| (module, lines.into_iter().map(|(_, line)| line + "\n").collect()))
         .collect();
-    let mut left: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut graph = ImportGraph::new();
     for (module, text) in &texts {
         let imported = imports(module, text).into_iter().filter_map(|path| {
             // The longest part of the path that is a file. The rest names an item.
             let ends = path.match_indices("::").map(|(end, _)| end).chain([path.len()]);
             let files = ends.filter_map(|end| texts.get_key_value(&path[..end]));
-            files.last().map(|(file, _)| file.as_str()).filter(|file| file != module)
+            // In a program, all other paths name items of `main.rs`.
+            let (file, _) = files.last().or(texts.get_key_value("main"))?;
+            (file != module).then(|| file.clone())
         });
-        left.insert(module, imported.collect());
+        graph.insert(module.clone(), imported.collect());
     }
-    assert!(left["client::claim"].contains(&"client::context"), "imports are not found: {left:?}");
+    graph
+}
+
+fn assert_no_cycle(mut left: ImportGraph) {
     while let Some(done) =
         left.iter().find(|(_, imported)| imported.iter().all(|file| !left.contains_key(file)))
     {
-        let done = *done.0;
-        left.remove(done);
+        let done = done.0.clone();
+        left.remove(&done);
     }
     assert!(left.is_empty(), "these files import each other, or one that does: {left:#?}");
 }
 
 /// The path of a module, such as `client::context`.
-fn module(file: &Path) -> String {
-    let path = file.strip_prefix(root().join("src")).expect("a file in src").with_extension("");
+fn module(source: &str, file: &Path) -> String {
+    let path = file.strip_prefix(root().join(source)).expect("a file of the crate").with_extension("");
     let parts: Vec<_> =
         path.iter().filter(|part| *part != "mod").map(|part| part.to_string_lossy()).collect();
     parts.join("::")
