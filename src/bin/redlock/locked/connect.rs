@@ -116,12 +116,12 @@ async fn attempt(builder: &RedlockBuilder, verbose: bool) -> Result<Redlock, Con
         }
         pending().await
     };
-    tokio::select! {
+    let result = tokio::select! {
         biased;
-        result = ready => result?,
+        result = ready => result,
         never = explain, if verbose => never,
-    }
-    Ok(redlock)
+    };
+    result.map(|()| redlock)
 }
 
 #[cfg(test)]
