@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use redis::{Pipeline, PushInfo, PushKind, Value as Wire};
 
-use super::codec::is_unknown_command;
+use super::codec::errors::is_unknown_command;
 use crate::node::{Listener, NodeEvents, Watcher};
 use crate::protocol::round::RoundId;
 use crate::protocol::wire::{Answer, HashTag, Key, NodeAnswer, NodeIndex, Refusal, Value, Waiter};

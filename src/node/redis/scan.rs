@@ -6,7 +6,7 @@ use redis::Value as Wire;
 use tokio::sync::{oneshot, watch};
 
 use super::address::target::Target;
-use super::codec::refusal;
+use super::codec::errors::refusal;
 use super::mailbox::Mailbox;
 use super::pipeline::NodeRequest;
 use super::state::ConnectionState;

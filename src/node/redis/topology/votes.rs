@@ -24,9 +24,11 @@ use super::cluster::{SlotMap, importing_server};
 use super::directory::slot_map;
 use crate::node::redis::address::lookup::{Address, Agreement, ClusterPart};
 use crate::node::redis::address::target::Target;
-use crate::node::redis::codec::refusal;
+use crate::node::redis::codec::errors::refusal;
 use crate::node::redis::timeouts::Timeouts;
-use crate::node::redis::transport::handshake::{HandshakeError, Link, ask, connect_to};
+use crate::node::redis::transport::link::Link;
+use crate::node::redis::transport::login::connect_to;
+use crate::node::redis::transport::questions::{HandshakeError, ask};
 use crate::protocol::wire::{HashTag, Refusal};
 use crate::system::sync::lock;
 

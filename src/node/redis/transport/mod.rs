@@ -5,10 +5,18 @@
 //! | `connection.rs` | sends and receives bytes, in the wire format of Redis |
 //! | `linger.rs` | sends the last releases without a runtime, and lets the server read them before a socket is closed |
 //! | `tls.rs` | parses certificates, and encrypts a socket |
-//! | `handshake.rs` | connects, logs in, and finds out what the server allows |
+//! | `questions.rs` | asks a server, and waits for its replies |
+//! | `dial.rs` | opens the socket |
+//! | `login.rs` | logs in, and chooses RESP3 or RESP2 |
+//! | `handshake.rs` | finds out who the server is, and what it allows |
+//! | `link.rs` | the result of the handshake |
 
 pub(super) mod connection;
+mod dial;
 pub(super) mod handshake;
 mod linger;
+pub(super) mod link;
+pub(super) mod login;
+pub(super) mod questions;
 #[cfg(feature = "tls")]
 pub(super) mod tls;

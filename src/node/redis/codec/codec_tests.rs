@@ -1,12 +1,26 @@
-//! Tests of `codec.rs`.
+//! Tests of encoding and decoding.
+
+use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_oneof};
 use proptest::sample::select;
+use redis::Value as Wire;
 
-use super::*;
+use super::decode::*;
+use super::encode::*;
+use super::errors::settings_of_others;
+use crate::node::redis::scripts::*;
+use crate::node::redis::transport::connection::Writer;
+use crate::protocol::fencing::marker::{Nonce, SharedConfig, VoteCheck};
+use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::quorum::Quorum;
-use crate::protocol::wire::{Key, LeaseId, Signature};
+use crate::protocol::text::printable;
+use crate::protocol::time::{Instant, Ttl};
+use crate::protocol::wire::{
+    Answer, Command, Intent, Key, KeyState, LeaseId, MarkerReport, NodeAnswer, NotifyNext, Proclamation,
+    Refusal, Signature, Unknown, Value,
+};
 use crate::tests::random;
 
 fn commands() -> [Command; 8] {
@@ -287,8 +301,8 @@ fn batch_reply_is_split_into_one_answer_per_command() {
 
 #[test]
 fn marker_script_contains_the_plain_script() {
-    let together = include_str!("scripts/release_batch.lua");
-    let fenced = concat!(include_str!("scripts/settings.lua"), include_str!("scripts/fenced.lua"));
+    let together = include_str!("../scripts/release_batch.lua");
+    let fenced = concat!(include_str!("../scripts/settings.lua"), include_str!("../scripts/fenced.lua"));
     for (script, body, frame, arguments) in [
         (&EXTEND_FENCED, &EXTEND, fenced, "KEYS, ARGV, marker"),
         (&RELEASE_BATCH, &RELEASE, together, "KEYS, ARGV"),

@@ -1,0 +1,378 @@
+//! Encodes the commands of the protocol for a server, alone or in batches.
+
+use crate::node::redis::scripts::{
+    EXISTS_BATCH, EXTEND, EXTEND_FENCED, INSPECT, JOIN_BATCH, JOIN_WAIT_LIST, LEAVE_BATCH, MARKER, PROCLAIM,
+    PROPOSE, RAISE, READERS, RELEASE, RELEASE_BATCH, REMOVE, Script, ScriptCall,
+};
+use crate::node::redis::transport::connection::Writer;
+use crate::protocol::fencing::marker::{Nonce, SharedConfig, VoteCheck};
+use crate::protocol::fencing::token::{FURTHEST_AHEAD, FURTHEST_RAISED};
+use crate::protocol::store::{COUNTER_TTL, WAIT_LIST_TTL};
+use crate::protocol::time::Ttl;
+use crate::protocol::wire::{Command, Intent, Key, NotifyNext, Value};
+
+/// The key and the arguments that `fenced.lua` needs in addition, to check whether the server can vote. Plain
+/// locks need none.
+#[derive(Clone, Copy)]
+struct MarkerArguments<'a> {
+    vote_check: VoteCheck,
+    server: ServerNames<'a>,
+}
+
+impl MarkerArguments<'_> {
+    /// Returns the number of additional keys and arguments.
+    fn size(self) -> (usize, usize) {
+        match self.vote_check {
+            VoteCheck::ByClient => (0, 0),
+            VoteCheck::ByMarker(_) => (1, 6),
+        }
+    }
+
+    fn choose<'a>(self, plain: &'a Script, fenced: &'a Script) -> &'a Script {
+        match self.vote_check {
+            VoteCheck::ByClient => plain,
+            VoteCheck::ByMarker(_) => fenced,
+        }
+    }
+
+    fn key(self, key: &Key, out: &mut Writer<'_>) {
+        if let VoteCheck::ByMarker(_) = self.vote_check {
+            out.parts(&key.marker());
+        }
+    }
+
+    fn arguments(self, ttl: Ttl, out: &mut Writer<'_>) {
+        if let VoteCheck::ByMarker(shared_config) = self.vote_check {
+            out.part(self.server.run_id.as_bytes());
+            out.number(self.server.epoch);
+            out.number(shared_config.fingerprint());
+            out.part(self.server.all_names.as_bytes());
+            out.number(shared_config.max_ttl().as_millis());
+            out.number(ttl.as_millis());
+        }
+    }
+}
+
+/// What a client may do with the wait lists of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitListAccess<'a> {
+    /// Nothing: the user has no ACL permission for them.
+    Forbidden,
+    /// It can notify other clients, but cannot be notified itself.
+    NotifyOthers,
+    /// It can notify other clients, and is notified on this channel.
+    NotifiedOn(&'a str),
+}
+
+impl<'a> WaitListAccess<'a> {
+    /// Returns the channel on which this client is notified, or an empty string.
+    fn channel(self) -> &'a str {
+        match self {
+            WaitListAccess::NotifiedOn(channel) => channel,
+            WaitListAccess::NotifyOthers | WaitListAccess::Forbidden => "",
+        }
+    }
+}
+
+/// What the scripts for fenced locks compare with the marker, or store in it.
+#[derive(Clone, Copy)]
+pub(crate) struct ServerNames<'a> {
+    /// The `run_id` that the server had when it was connected.
+    pub(crate) run_id: &'a str,
+    /// The number of the last failover, or 0.
+    pub(crate) epoch: u64,
+    /// The names of all nodes of this client. `settings.lua` compares and reports them.
+    pub(crate) all_names: &'a str,
+}
+
+/// Encodes a command. If the client may not use wait lists, commands that only concern them become an
+/// [`Inspect`](Command::Inspect).
+pub(crate) fn encode(
+    command: &Command,
+    call: ScriptCall,
+    lists: WaitListAccess<'_>,
+    server: ServerNames<'_>,
+    out: &mut Writer<'_>,
+) {
+    let marker_check = MarkerArguments { vote_check: command.vote_check(), server };
+    let (more_keys, more_arguments) = marker_check.size();
+    let channel = lists.channel();
+    match command {
+        Command::Acquire { key, value, ttl } if key.is_admitted() => {
+            call_readers_script(key, None, false, call, ("acquire", value, *ttl), out);
+        }
+        Command::Acquire { key, value, ttl } if key.is_shared() => {
+            let has_list = lists != WaitListAccess::Forbidden;
+            call_readers_script(key, Some(&key.gate()), has_list, call, ("acquire", value, *ttl), out);
+        }
+        Command::Extend { key, value, ttl, restore_missing, .. } if key.is_shared() => {
+            let action = if *restore_missing { "restore" } else { "extend" };
+            call_readers_script(key, None, false, call, (action, value, *ttl), out);
+        }
+        Command::Release { key, value, .. } if key.is_shared() => {
+            let has_list = lists != WaitListAccess::Forbidden;
+            call_readers_script(key, None, has_list, call, ("release", value, Ttl::ZERO), out);
+        }
+        Command::Acquire { key, value, ttl } => {
+            out.write_raw(b"*6\r\n$3\r\nSET\r\n");
+            out.part(key.as_bytes());
+            out.part(value.as_bytes());
+            out.write_raw(b"$2\r\nNX\r\n$2\r\nPX\r\n");
+            out.number(ttl.as_millis());
+        }
+        Command::Extend { .. } | Command::Propose { .. } => {
+            encode_batch(std::iter::once(command), call, lists, server, out);
+        }
+        Command::Raise { key, value, fence, .. } => {
+            RAISE.call(call, 2 + more_keys, 4 + more_arguments, out);
+            out.part(key.as_bytes());
+            out.parts(&key.fence_counter());
+            marker_check.key(key, out);
+            out.part(value.as_bytes());
+            out.number(fence.as_u64());
+            out.number(COUNTER_TTL.as_millis() as u64);
+            out.number(FURTHEST_RAISED.as_micros() as u64);
+            marker_check.arguments(Ttl::ZERO, out);
+        }
+        Command::CheckMarker { key, nonce, shared_config, intent } => {
+            call_marker_script(key, call, 8, server, *shared_config, *nonce, out);
+            out.part(match intent {
+                Intent::Peek => b"peek",
+                Intent::Read => b"read",
+                Intent::MarkInUse => b"in_use",
+                Intent::Overrule => b"overrule",
+                Intent::Outvote => b"outvote",
+            });
+        }
+        Command::AllowVoting { key, nonce, next_nonce, floor, shared_config } => {
+            call_marker_script(key, call, 9, server, *shared_config, *next_nonce, out);
+            out.number(floor.as_u64());
+            out.part(in_digits(*nonce).as_bytes());
+        }
+        Command::Release { key, value, linger, notify, .. } => {
+            let has_list = *notify != NotifyNext::No && lists != WaitListAccess::Forbidden;
+            let peeks = has_list && *notify == NotifyNext::ReportOnly;
+            let lingers = *linger > Ttl::ZERO;
+            let arguments = match (has_list, peeks, lingers) {
+                (_, _, true) => 4,
+                (_, true, _) => 3,
+                (true, ..) => 2,
+                _ => 1,
+            };
+            RELEASE.call(call, 1 + usize::from(has_list), arguments, out);
+            out.part(key.as_bytes());
+            if has_list {
+                out.parts(&key.wait_list());
+            }
+            out.part(value.as_bytes());
+            // Arguments have fixed positions. So those before the last one must be present, even if they are empty.
+            let mode = if peeks { "peek" } else { "" };
+            [channel, mode].iter().take(arguments - 1).for_each(|part| out.part(part.as_bytes()));
+            if lingers {
+                out.number(linger.as_millis());
+            }
+        }
+        Command::JoinWaitList { key, .. } if !channel.is_empty() => {
+            JOIN_WAIT_LIST.call_on_list(key, call, 3, out);
+            wait_list_arguments(command, channel, out);
+        }
+        Command::LeaveWaitList { key } if lists != WaitListAccess::Forbidden => {
+            RELEASE.call_on_list(key, call, 3, out);
+            wait_list_arguments(command, channel, out);
+        }
+        // Each lock needs the ACL permission for `PTTL` anyway, but not for `EXISTS`.
+        Command::Exists { key } => {
+            out.command(2);
+            out.part(b"PTTL");
+            out.part(key.as_bytes());
+        }
+        Command::Inspect { key } | Command::JoinWaitList { key, .. } | Command::LeaveWaitList { key } => {
+            INSPECT.call_on(key, call, 0, out);
+        }
+        Command::Proclaim { key, value, said, ttl } => {
+            PROCLAIM.call(call, 2, 3, out);
+            out.part(key.as_bytes());
+            out.parts(&key.proclamation_key());
+            out.part(value.as_bytes());
+            out.part(said.as_bytes());
+            out.number(ttl.as_millis());
+        }
+        Command::Follow { key } => {
+            INSPECT.call(call, 2, 0, out);
+            out.part(key.as_bytes());
+            out.parts(&key.proclamation_key());
+        }
+        Command::Remove { key } => REMOVE.call_on(key, call, 0, out),
+    }
+}
+
+/// Writes the three arguments of the script that joins or leaves a wait list.
+fn wait_list_arguments(command: &Command, channel: &str, out: &mut Writer<'_>) {
+    if let Command::JoinWaitList { waited, .. } = command {
+        out.part(channel.as_bytes());
+        out.number(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX));
+        out.number(WAIT_LIST_TTL.as_millis() as u64);
+    } else {
+        ["", channel, "leave"].iter().for_each(|part| out.part(part.as_bytes()));
+    }
+}
+
+/// The kind of a command that can share one call with others of the same kind. They must belong to different locks of one namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BatchKind {
+    /// A release without any other options.
+    Release,
+    Extend {
+        ttl: Ttl,
+        restore_missing: bool,
+        vote_check: VoteCheck,
+    },
+    Propose {
+        ttl: Ttl,
+        shared_config: SharedConfig,
+    },
+    Poll(PollKind),
+}
+
+/// The commands that a semaphore sends for each of its permits. They change no lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PollKind {
+    Exists,
+    JoinWaitList,
+    LeaveWaitList,
+}
+
+impl BatchKind {
+    pub(crate) fn of(command: &Command) -> Option<BatchKind> {
+        match command {
+            _ if command.key().is_shared() => None,
+            Command::Release { linger: Ttl::ZERO, notify: NotifyNext::Yes, .. } => Some(BatchKind::Release),
+            Command::Extend { ttl, restore_missing, vote_check, .. } => Some(BatchKind::Extend {
+                ttl: *ttl,
+                restore_missing: *restore_missing,
+                vote_check: *vote_check,
+            }),
+            Command::Propose { ttl, shared_config, .. } => {
+                Some(BatchKind::Propose { ttl: *ttl, shared_config: *shared_config })
+            }
+            Command::Exists { .. } => Some(BatchKind::Poll(PollKind::Exists)),
+            Command::JoinWaitList { .. } => Some(BatchKind::Poll(PollKind::JoinWaitList)),
+            Command::LeaveWaitList { .. } => Some(BatchKind::Poll(PollKind::LeaveWaitList)),
+            _ => None,
+        }
+    }
+}
+
+/// Encodes several commands of one [`BatchKind`] as one call. If they concern wait lists, the client must be allowed to use those.
+pub(crate) fn encode_batch<'a>(
+    commands: impl ExactSizeIterator<Item = &'a Command> + Clone,
+    call: ScriptCall,
+    lists: WaitListAccess<'_>,
+    server: ServerNames<'_>,
+    out: &mut Writer<'_>,
+) {
+    let Some(first) = commands.clone().next() else { return };
+    let marker_check = MarkerArguments { vote_check: first.vote_check(), server };
+    let (more_keys, more_arguments) = marker_check.size();
+    let length = commands.len();
+    let keys = commands.clone().map(Command::key);
+    let values = commands.clone().filter_map(|command| match command {
+        Command::Release { value, .. } => Some(value),
+        _ => command.written_value(),
+    });
+    match BatchKind::of(first).expect("only such commands are put together") {
+        BatchKind::Release => {
+            RELEASE_BATCH.call(call, 2 * length, 1 + length, out);
+            keys.clone().for_each(|key| out.part(key.as_bytes()));
+            keys.for_each(|key| out.parts(&key.wait_list()));
+            out.part(lists.channel().as_bytes());
+            values.for_each(|value| out.part(value.as_bytes()));
+        }
+        BatchKind::Extend { ttl, restore_missing, .. } => {
+            let script = marker_check.choose(&EXTEND, &EXTEND_FENCED);
+            script.call(call, length + more_keys, 2 + length + more_arguments, out);
+            keys.for_each(|key| out.part(key.as_bytes()));
+            marker_check.key(first.key(), out);
+            out.number(ttl.as_millis());
+            out.number(u64::from(restore_missing));
+            values.for_each(|value| out.part(value.as_bytes()));
+            marker_check.arguments(ttl, out);
+        }
+        BatchKind::Propose { ttl, .. } => {
+            PROPOSE.call(call, 2 * length + more_keys, 3 + 2 * length + more_arguments, out);
+            keys.clone().for_each(|key| out.part(key.as_bytes()));
+            keys.for_each(|key| out.parts(&key.fence_counter()));
+            marker_check.key(first.key(), out);
+            out.number(ttl.as_millis());
+            out.number(COUNTER_TTL.as_millis() as u64);
+            out.number(FURTHEST_AHEAD.as_micros() as u64);
+            values.for_each(|value| out.part(value.as_bytes()));
+            for command in commands {
+                if let Command::Propose { fence, .. } = command {
+                    out.number(fence.as_u64());
+                }
+            }
+            marker_check.arguments(ttl, out);
+        }
+        BatchKind::Poll(PollKind::Exists) => {
+            EXISTS_BATCH.call(call, length, 0, out);
+            keys.for_each(|key| out.part(key.as_bytes()));
+        }
+        BatchKind::Poll(kind) => {
+            let script = if kind == PollKind::JoinWaitList { &JOIN_BATCH } else { &LEAVE_BATCH };
+            script.call(call, 2 * length, 3 * length, out);
+            for key in keys {
+                out.part(key.as_bytes());
+                out.parts(&key.wait_list());
+            }
+            commands.for_each(|command| wait_list_arguments(command, lists.channel(), out));
+        }
+    }
+}
+
+/// Calls `readers.lua`. Passes only the keys that the action needs: while a hash slot is being moved, a missing key makes a call fail.
+fn call_readers_script(
+    key: &Key,
+    gate: Option<&Key>,
+    has_list: bool,
+    call: ScriptCall,
+    (action, value, ttl): (&str, &Value, Ttl),
+    out: &mut Writer<'_>,
+) {
+    READERS.call(call, 2 + usize::from(gate.is_some()) + usize::from(has_list), 3, out);
+    out.part(key.as_bytes());
+    out.parts(&key.readers());
+    gate.into_iter().for_each(|gate| out.part(gate.as_bytes()));
+    if has_list {
+        out.parts(&key.wait_list());
+    }
+    out.part(action.as_bytes());
+    out.part(value.as_bytes());
+    out.number(ttl.as_millis());
+}
+
+/// Begins a call of `marker.lua`, with its key and the first seven arguments.
+fn call_marker_script(
+    key: &Key,
+    call: ScriptCall,
+    arguments: usize,
+    server: ServerNames<'_>,
+    shared_config: SharedConfig,
+    nonce: Nonce,
+    out: &mut Writer<'_>,
+) {
+    MARKER.call(call, 1, arguments, out);
+    out.parts(&key.marker());
+    out.part(server.run_id.as_bytes());
+    out.number(server.epoch);
+    out.number(shared_config.fingerprint());
+    out.part(server.all_names.as_bytes());
+    out.number(shared_config.max_ttl().as_millis());
+    out.part(in_digits(nonce).as_bytes());
+    out.number(FURTHEST_AHEAD.as_micros() as u64);
+}
+
+/// Formats a nonce as 32 hex digits.
+fn in_digits(nonce: Nonce) -> String {
+    format!("{:032x}", nonce.0)
+}

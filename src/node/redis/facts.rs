@@ -1,0 +1,77 @@
+//! Asks a connected server for its current state, for diagnostics.
+
+use std::time::Duration;
+
+use futures::future::{join, try_join_all};
+use redis::{Cmd, Value as Wire};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::address::target::Target;
+use super::mailbox::Mailbox;
+use super::pipeline::NodeRequest;
+use super::state::Peer;
+use super::topology::{cluster, discovery};
+use super::{codec, info};
+use crate::node::facts::Facts;
+use crate::protocol::wire::{Key, Unknown};
+
+/// Returns the commands that acquire, renew and release a lock, with arguments that change nothing if the key is missing.
+///
+/// A server checks the ACL permissions of the user, its memory, its disk and its replicas before it looks for the key.
+fn lock_tests(unused: &Key) -> [Cmd; 4] {
+    let command = |name: &str| redis::cmd(name).arg(unused.as_bytes()).take();
+    [
+        command("SET").arg("").arg("XX").arg("PX").arg(1).take(),
+        command("GET"),
+        command("PEXPIRE").arg(1).take(),
+        command("DEL"),
+    ]
+}
+
+impl Peer {
+    /// Asks the server for its current state, on the same connection that is used for locks.
+    pub(super) async fn facts(
+        self,
+        target: &Target,
+        waits: bool,
+        (patience, node_timeout): (Duration, Duration),
+        mailbox: &Mailbox,
+        unused: &Key,
+    ) -> Facts {
+        let ask = |question| {
+            let (reply, said) = oneshot::channel();
+            mailbox.submit(NodeRequest::Question(question, reply)).run();
+            said
+        };
+        let (info, config) = (ask(redis::cmd("INFO")), ask(info::persistence()));
+        let tests = try_join_all(lock_tests(unused).map(ask));
+        let replies = async { Ok((info.await?, config.await?, tests.await?)) };
+        let (replies, separate_groups) =
+            join(timeout(patience, replies), discovery::separate_groups(target, node_timeout)).await;
+        let (info, refusal) = match replies {
+            Err(_) => (Err(Unknown::Timeout), None),
+            Ok(Err(oneshot::error::RecvError { .. })) => (Err(Unknown::ConnectionLost), None),
+            Ok(Ok((info, config, tests))) => {
+                let mut refusal = tests.iter().find_map(|reply| match reply {
+                    Wire::ServerError(error) => {
+                        Some(codec::errors::refusal(error, |text| target.printable(text)))
+                    }
+                    _ => None,
+                });
+                refusal.iter_mut().for_each(|refusal| cluster::name_open_slot(refusal, target));
+                (info::server_info(info, &config, target), refusal)
+            }
+        };
+        Facts::Up {
+            address: self.address,
+            is_only_master: self.is_only_master,
+            waits_because: waits.then_some(self.why),
+            contradicting_setting: self.contradicting_setting,
+            cannot_notify_because: self.cannot_notify_because,
+            separate_groups,
+            refusal,
+            info,
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Parses what a server reports about itself. Restart protection depends on it.
+//!
+//! The client reads these fields once, after each connect. In the sources of Redis 6.2 to 8 and Valkey 8, they mean:
+//!
+//! | field | meaning, when it changes, and when it is missing |
+//! |---|---|
+//! | `run_id` | random, new for each process. ElastiCache Serverless always reports 0, which counts as missing |
+//! | `master_replid` | new after a start, a full synchronization or a promotion. Also on a healthy master: when its first replica attaches, and an hour after the last one has left |
+//! | `second_repl_offset` | -1, unless the server was promoted, or restarted from the RDB file of a master with replicas (since 7.0). An hour after the last replica has left, it is -1 again. Also -1 after an aborted synchronization, which empties the server, and a new first replica |
+//! | `role` | `master` or `slave`, changes at once. In `HELLO`: `master` or `replica`, missing at a Sentinel. KeyDB also has `active-replica` |
+//! | `redis_mode` | fixed for a process. In Valkey: `server_mode`. In `HELLO`: `mode` |
+//! | `uptime_in_seconds` | difference of two wall clock readings in whole seconds: up to one second too long, and wrong if the clock is set |
+//! | `aof_enabled` | 1 also during the first rewrite after `CONFIG SET appendonly yes`, when the file is not complete yet |
+//! | `aof_base_size` | size of the append-only file at the start, and from then on after each rewrite. 0 if the server started without one. Since 7.0, only its base file is counted: 0 also with `aof-use-rdb-preamble no`, until a rewrite finds keys. Missing without an append-only file |
+//! | `rdb_last_load_keys_loaded` | keys in the last RDB file that was loaded, at the start or from a master. The rest of an append-only file is not counted. Missing before 7.0 |
+//! | `rdb_last_load_keys_expired` | keys in that file that had expired. They do not count as loaded. Missing before 7.0 |
+//! | `loading`, `errorstat_LOADING` | whether the server is loading data now, and how many commands it has refused for this reason. The latter is missing if there were none since the start or `CONFIG RESETSTAT` |
+//! | `cluster_enabled` | fixed for a process |
+//! | `db0`, `db1` .. | missing if the database is empty |
+//! | `maxmemory`, `maxmemory_policy` | current settings. A later `CONFIG SET` is noticed after the next connect |
+//! | `connected_slaves` | current number, including replicas that are still synchronizing |
+//! | `redis_version`, `valkey_version`, `garnet_version` .. | fixed. Valkey and the compatible servers also report the first |
+//! | `appendonly`, `appendfsync`, `no-appendfsync-on-rewrite` | current settings, from `CONFIG GET`. Missing if the user may not read them |
+
+use std::time::Duration;
+
+use redis::{Cmd, InfoDict, Value as Wire};
+
+use super::address::target::Target;
+use super::codec::errors::refusal;
+use super::transport::connection::field;
+use crate::node::facts::ServerInfo;
+use crate::protocol::restart_check::{Identity, InfoReply};
+use crate::protocol::wire::Unknown;
+
+/// Returns the id of the server process. 0 is none: it is the same for all servers of a service, and after a failover.
+pub(super) fn run_id(info: &InfoDict) -> Option<String> {
+    info.get::<String>("run_id").filter(|id| !id.trim_start_matches('0').is_empty())
+}
+
+/// Reads the identity and age of a server. Returns `None` if the server does not report its `run_id`.
+pub(super) fn info_reply(info: &InfoDict) -> Option<InfoReply> {
+    let told = |name: &str| info.get::<String>(name);
+    let replication_id = told("master_replid").unwrap_or_default().into();
+    let identity = Identity { run_id: run_id(info)?.into(), replication_id };
+    let is_master = told("role").as_deref() == Some("master");
+    Some(InfoReply {
+        identity,
+        uptime: info.get("uptime_in_seconds").map(Duration::from_secs),
+        started_with_data: started_with_data(info),
+        started_unavailable: started_unavailable(info),
+        // A server that was a replica remembers the offset at which it left its master, until it restarts.
+        always_master: is_master && told("second_repl_offset").as_deref() == Some("-1"),
+        promotion: None,
+    })
+}
+
+/// Returns the first field that is missing in `INFO`, of those without which the server may have to wait. Some managed
+/// services leave fields out.
+pub(super) fn missing_field(info: &InfoDict) -> Option<&'static str> {
+    const NEEDED: [&str; 4] = ["run_id", "uptime_in_seconds", "role", "second_repl_offset"];
+    if info.contains_key(&"run_id") && run_id(info).is_none() {
+        return Some("a run_id other than 0");
+    }
+    NEEDED.into_iter().find(|name| info.get::<String>(name).is_none())
+}
+
+/// Returns `true` if the server may have read data from its disk when it started.
+fn started_with_data(info: &InfoDict) -> bool {
+    let number = |name: &str| info.get::<u64>(name);
+    let has_keys =
+        || info.keys().any(|name| name.strip_prefix("db").is_some_and(|rest| rest.parse::<u32>().is_ok()));
+    match (number("aof_enabled"), number("rdb_last_load_keys_loaded")) {
+        (_, Some(1..)) | (None, _) => true,
+        (Some(0), Some(0)) => false,
+        // Before 7.0, only an empty server is certainly new.
+        (Some(0), None) => has_keys(),
+        (Some(_), _) => number("aof_base_size") != Some(0),
+    }
+}
+
+/// Returns `true` if the server may have refused commands after its start. A cluster master replies `CLUSTERDOWN` for 2 s. Any server
+/// replies `LOADING` while it reads a file, even if it keeps none of the keys.
+fn started_unavailable(info: &InfoDict) -> bool {
+    let is_set = |name| info.get::<u64>(name).is_some_and(|number| number > 0);
+    ["cluster_enabled", "loading", "rdb_last_load_keys_expired"].into_iter().any(is_set)
+        || info.get::<String>("errorstat_LOADING").is_some()
+}
+
+/// The question for [`contradicting_setting`]. Servers before 7.0 accept only one pattern.
+pub(super) fn persistence() -> Cmd {
+    let mut question = redis::cmd("CONFIG");
+    question.arg(&["GET", "*append*"]);
+    question
+}
+
+/// Returns which setting of the server contradicts `appendfsync_always`. Returns `None` if there is none, or if the
+/// server does not report it. A user without the ACL permission for `CONFIG` can still see in `INFO` that there is no log.
+pub(super) fn contradicting_setting(
+    info: Option<&InfoDict>,
+    config: &Wire,
+    target: &Target,
+) -> Option<String> {
+    if info.and_then(|info| info.get::<u64>("aof_enabled")) == Some(0) {
+        return Some("appendonly is no, not yes".to_owned());
+    }
+    let other_than = |name: &str, good: &str| {
+        let value = field(config, name).filter(|value| value != good)?;
+        Some(format!("{name} is {}, not {good}", target.printable(&value)))
+    };
+    other_than("appendonly", "yes")
+        .or_else(|| other_than("appendfsync", "always"))
+        // During a rewrite, the server would not flush its changes.
+        .or_else(|| other_than("no-appendfsync-on-rewrite", "no"))
+}
+
+/// Reads the replies to `INFO` and [`persistence`] for diagnostics, or returns why there is nothing to read.
+pub(super) fn server_info(info: Wire, config: &Wire, target: &Target) -> Result<Box<ServerInfo>, Unknown> {
+    let info = match info {
+        Wire::ServerError(error) => {
+            return Err(Unknown::Refused(refusal(&error, |text| target.printable(text))));
+        }
+        info => redis::from_redis_value::<InfoDict>(info).map_err(|_| Unknown::UnexpectedReply)?,
+    };
+    let told = |name: &str| {
+        let text = info.get::<String>(name)?;
+        // `diagnose` compares these words. Never hide them, even if the password is the same word.
+        Some(if matches!(&*text, "master" | "noeviction") { text } else { target.printable(&text) })
+    };
+    let number = |name: &str| info.get::<u64>(name);
+    let version = ["dragonfly", "garnet", "kvrocks", "valkey", "redis"]
+        .into_iter()
+        .find_map(|kind| Some(format!("{kind} {}", told(&format!("{kind}_version"))?)));
+    let appendfsync = field(config, "appendfsync").map(|value| target.printable(&value));
+    Ok(Box::new(ServerInfo {
+        version,
+        is_garnet: told("garnet_version").is_some(),
+        role: told("role"),
+        run_id: run_id(&info).map(|id| target.printable(&id)),
+        replication_id: told("master_replid"),
+        uptime: number("uptime_in_seconds").map(Duration::from_secs),
+        persistence: number("aof_enabled").map(|aof| match (aof, appendfsync) {
+            (0, _) => "no append-only file".to_owned(),
+            (_, Some(appendfsync)) => format!("appendfsync {appendfsync}"),
+            (_, None) => "append-only file".to_owned(),
+        }),
+        eviction_policy: told("maxmemory_policy"),
+        has_memory_limit: number("maxmemory").map(|limit| limit > 0),
+        replicas: number("connected_slaves").unwrap_or(0),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn info(text: &str) -> InfoDict {
+        InfoDict::new(text)
+    }
+
+    fn target() -> Target {
+        Target::all(&["redis://:master@a".into()]).expect("an address").remove(0)
+    }
+
+    #[test]
+    fn server_info_with_the_password_is_shown_without_it() {
+        let lines = "role:master\nredis_version:7-master\x1b[2J\nrun_id:master2\nmaxmemory_policy:\x07";
+        let info = server_info(Wire::BulkString(lines.into()), &Wire::Nil, &target()).expect("readable");
+        assert_eq!(info.role.as_deref(), Some("master"));
+        assert_eq!(info.version.as_deref(), Some("redis 7-***\\u{1b}[2J"));
+        assert_eq!(info.run_id.as_deref(), Some("***2"));
+        assert_eq!(info.eviction_policy.as_deref(), Some("\\u{7}"));
+    }
+
+    #[test]
+    fn server_without_old_data_is_new() {
+        for (lines, is_new) in [
+            ("aof_enabled:0 rdb_last_load_keys_loaded:0 db0:keys=1", true),
+            ("aof_enabled:0 rdb_last_load_keys_loaded:3", false),
+            // The append-only file has a base file without keys. The other keys are not counted.
+            ("aof_enabled:1 rdb_last_load_keys_loaded:0 aof_base_size:89", false),
+            ("aof_enabled:1 rdb_last_load_keys_loaded:0 aof_base_size:0 db0:keys=1", true),
+            ("aof_enabled:1 rdb_last_load_keys_loaded:0", false),
+            // Redis 6.2
+            ("aof_enabled:1 aof_base_size:0 db0:keys=1", true),
+            ("aof_enabled:1 aof_base_size:52", false),
+            ("aof_enabled:0 dbsize:7", true),
+            ("aof_enabled:0 db3:keys=1", false),
+            ("", false),
+        ] {
+            let info = info(&lines.replace(' ', "\r\n"));
+            assert_eq!(!started_with_data(&info), is_new, "{lines}");
+        }
+    }
+
+    #[test]
+    fn server_that_refused_commands_after_its_start_is_recognised() {
+        for (lines, expected) in [
+            ("cluster_enabled:0 loading:0 rdb_last_load_keys_expired:0 errorstat_ERR:count=2", false),
+            ("cluster_enabled:1", true),
+            ("loading:1", true),
+            ("rdb_last_load_keys_expired:7", true),
+            ("errorstat_LOADING:count=3", true),
+        ] {
+            assert_eq!(started_unavailable(&info(&lines.replace(' ', "\r\n"))), expected, "{lines}");
+        }
+    }
+
+    #[test]
+    fn server_config_can_only_reduce_the_trust_in_its_disk() {
+        let target = target();
+        let text = |text: &str| Wire::BulkString(text.into());
+        for (appendonly, appendfsync, on_rewrite, says) in [
+            ("yes", "always", "no", None),
+            ("no", "always", "no", Some("appendonly is no, not yes")),
+            ("yes", "everysec", "no", Some("appendfsync is everysec, not always")),
+            ("yes", "always", "yes", Some("no-appendfsync-on-rewrite is yes, not no")),
+        ] {
+            let pairs = [
+                ("appendonly", appendonly),
+                ("appendfsync", appendfsync),
+                ("no-appendfsync-on-rewrite", on_rewrite),
+            ];
+            let map = Wire::Map(pairs.iter().map(|(name, value)| (text(name), text(value))).collect());
+            let array =
+                Wire::Array(pairs.iter().flat_map(|(name, value)| [text(name), text(value)]).collect());
+            for config in [map, array] {
+                assert_eq!(contradicting_setting(None, &config, &target).as_deref(), says, "{config:?}");
+            }
+        }
+        for nothing in [Wire::Nil, Wire::Array(Vec::new()), Wire::Map(Vec::new())] {
+            assert_eq!(contradicting_setting(Some(&info("aof_enabled:1")), &nothing, &target), None);
+            let without_log = contradicting_setting(Some(&info("aof_enabled:0")), &nothing, &target);
+            assert_eq!(without_log.as_deref(), Some("appendonly is no, not yes"));
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! A connection after the handshake.
+
+use std::time::Duration;
+
+use redis::Pipeline;
+
+use super::connection::Connection;
+use super::dial::Route;
+use super::questions::{HandshakeError, ask};
+use crate::node::redis::address::target::Target;
+use crate::node::redis::codec::encode::WaitListAccess;
+use crate::node::redis::messages::Notifications;
+use crate::node::redis::scripts::{MASTER_SINCE, ScriptCall};
+use crate::node::redis::timeouts::{Step, Timeouts};
+use crate::protocol::restart_check::{Identity, InfoReply, Promotion};
+use crate::protocol::time::Instant;
+use crate::protocol::wire::Key;
+use crate::system::calls::resolve;
+
+/// An open connection, and what its server allows.
+pub(crate) struct Link {
+    pub(crate) connection: Connection,
+    /// `None` for a Unix socket.
+    pub(super) route: Option<Route>,
+    /// The only way in which the Redis user may call scripts: by hash or with their text. `None` if both are allowed.
+    pub(crate) only_call: Option<ScriptCall>,
+    /// The server reports when watched keys change.
+    pub(crate) tracks_keys: bool,
+    /// Whether the server notifies this client, or why not.
+    pub(crate) notifies: Result<(), &'static str>,
+    /// This client may use wait lists, and so notify other clients.
+    pub(crate) may_use_wait_lists: bool,
+    /// Namespaces whose wait lists this client may not use.
+    pub(crate) forbidden_wait_lists: Vec<Box<[u8]>>,
+    /// What the server reports about itself. `None` if the user may not ask.
+    pub(crate) role: Option<String>,
+    pub(crate) mode: Option<String>,
+    pub(crate) run_id: Option<String>,
+    /// The settings of this node.
+    pub(crate) target: Target,
+    /// The server has answered `INFO`, with whatever fields.
+    pub(crate) has_info: bool,
+    pub(crate) info_reply: Option<InfoReply>,
+    /// A field that the server should report, but does not.
+    pub(crate) missing_field: Option<&'static str>,
+    /// Why the client ignores its setting `appendfsync_always`: the server's configuration contradicts it.
+    pub(crate) contradicting_setting: Option<String>,
+    /// The policy by which the server may evict keys. `None` if it never does.
+    pub(crate) eviction_policy: Option<String>,
+    /// The server reports a memory limit. Some services have one, but do not report it.
+    pub(crate) has_memory_limit: bool,
+    /// Other commands may run in the middle of a script. Garnet does not report whether its setting prevents this.
+    pub(crate) is_garnet: bool,
+    /// Until this time, other clients may still use a former master, so this server must not renew a lock.
+    pub(crate) settled_at: Option<Instant>,
+}
+
+impl Link {
+    /// After a slow handshake, checks that the host name still leads to this server. A stall can cause a failover that moves the name,
+    /// and the former master can still accept writes when it continues.
+    pub(crate) async fn confirm_route(&mut self, timeouts: Timeouts) -> Result<(), HandshakeError> {
+        let Some(route) = self.route.filter(|route| route.found_at.elapsed() > timeouts.connect) else {
+            return Ok(());
+        };
+        let (name, ip) = (self.target.address(), route.address.ip());
+        let addresses = timeouts.step(Step::Lookup, resolve(&name.host, name.port)).await??;
+        if !addresses.contains(&route.address) {
+            return Err(HandshakeError::Because(format!(
+                "was slow, and its name no longer has the address {ip}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns what the client may do with the wait list of a key. `channel` is the one on which it is notified.
+    pub(crate) fn wait_list_access<'a>(&self, key: &Key, channel: &'a str) -> WaitListAccess<'a> {
+        match self.notifies {
+            _ if !self.may_use_wait_lists
+                || self.forbidden_wait_lists.iter().any(|other| **other == *key.namespace()) =>
+            {
+                WaitListAccess::Forbidden
+            }
+            Ok(()) => WaitListAccess::NotifiedOn(channel),
+            Err(_) => WaitListAccess::NotifyOthers,
+        }
+    }
+
+    /// Stops using the wait lists of a namespace, because the user has no ACL permission for them.
+    pub(crate) fn forbid_lists_of(&mut self, namespace: &[u8]) {
+        if !self.forbidden_wait_lists.iter().any(|other| **other == *namespace) {
+            self.forbidden_wait_lists.push(namespace.into());
+        }
+    }
+
+    /// Returns what tells this server from others: its `run_id`, or else the address that its Redis Cluster has named.
+    pub(crate) fn server_id(&self) -> Option<String> {
+        self.run_id.clone().or_else(|| self.target.cluster_part().map(|_| self.target.address().to_string()))
+    }
+
+    /// Returns the role of a server that says that it is no master. It may still accept writes, like an active replica of KeyDB.
+    pub(crate) fn other_role(&self) -> Option<&str> {
+        self.role.as_deref().filter(|role| *role != "master")
+    }
+
+    /// Returns who the server is, if it may have been promoted.
+    pub(crate) fn promoted(&self) -> Option<&Identity> {
+        let info_reply = self.info_reply.as_ref()?;
+        (!info_reply.always_master && self.other_role().is_none()).then_some(&info_reply.identity)
+    }
+
+    /// Returns for how long clients have known that this server was promoted. The first client that asks this starts the time, and
+    /// stores it on the server. Returns `None` if there is no usable answer, for example because the user has no ACL permission for the key.
+    pub(crate) async fn promotion(
+        &mut self,
+        notifications: &Notifications,
+        timeouts: Timeouts,
+    ) -> Result<Option<Promotion>, HandshakeError> {
+        let Some(Identity { run_id, replication_id }) = self.promoted() else { return Ok(None) };
+        let mut questions = Pipeline::new();
+        // Users who may not load scripts can use it afterwards.
+        questions.cmd("SCRIPT").arg("LOAD").arg(MASTER_SINCE.text);
+        match self.only_call {
+            Some(ScriptCall::EvalSha) => {
+                questions.cmd("EVALSHA").arg(redis::Script::new(MASTER_SINCE.text).get_hash())
+            }
+            _ => questions.cmd("EVAL").arg(MASTER_SINCE.text),
+        };
+        questions.arg(1).arg(notifications.marker()).arg(format!("{run_id} {replication_id}"));
+        let mut replies = Vec::new();
+        ask(&mut self.connection, &questions, &mut replies, timeouts).await?;
+        let Ok((age, epoch)) = redis::from_redis_value_ref(&replies[1]) else { return Ok(None) };
+        Ok(Some(Promotion { age: Duration::from_millis(age), epoch }))
+    }
+}

@@ -1,0 +1,183 @@
+//! Logs in on a new connection, with RESP3 if the server has it.
+
+use redis::{Pipeline, ServerError, Value as Wire};
+use tokio::time::timeout;
+
+use super::connection::Connection;
+use super::dial::{Route, open};
+use super::questions::{HandshakeError, ask, receive};
+use crate::node::redis::address::target::Target;
+use crate::node::redis::codec::errors::is_unknown_command;
+use crate::node::redis::timeouts::{Step, Timeouts};
+
+/// Connects to a Sentinel or a member of a cluster, and logs in. The connection may use RESP2.
+pub(crate) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Connection, HandshakeError> {
+    let target = &*target.with_current_login(timeouts.connect).await.map_err(HandshakeError::Because)?;
+    match negotiate(target, timeouts, |_| Pipeline::new()).await {
+        Ok(LoggedIn { connection, .. }) => Ok(connection),
+        Err(error) => Err(HandshakeError::Because(error.explain(target, timeouts).await)),
+    }
+}
+
+/// Returns whether the server replies to a script on a new connection, even with an error.
+///
+/// `CLIENT PAUSE WRITE` answers the login, but holds back scripts. A forbidden command is refused at once, so this sends both forms.
+pub(crate) async fn probe(target: &Target, timeouts: Timeouts) -> bool {
+    let Ok(target) = target.with_current_login(timeouts.connect).await else { return false };
+    let mut scripts = Pipeline::new();
+    scripts.cmd("EVAL").arg("").arg(0);
+    scripts.cmd("EVALSHA").arg(redis::Script::new("").get_hash()).arg(0);
+    negotiate(&target, timeouts, |_| scripts.clone()).await.is_ok()
+}
+
+/// A connection after the login.
+pub(super) struct LoggedIn {
+    pub(super) connection: Connection,
+    pub(super) route: Option<Route>,
+    /// The reply to `HELLO`, or `None` in RESP2.
+    pub(super) hello: Option<Wire>,
+    /// The replies to the questions that were sent with the login.
+    pub(super) replies: Vec<Wire>,
+}
+
+/// Connects and logs in, with RESP3 if possible. `questions` is told whether the connection has RESP3. They also run if the login fails, so
+/// they must change no data.
+pub(super) async fn negotiate(
+    target: &Target,
+    timeouts: Timeouts,
+    questions: impl Fn(bool) -> Pipeline,
+) -> Result<LoggedIn, HandshakeError> {
+    match log_in(target, timeouts, true, &questions(true)).await {
+        Err(HandshakeError::Resp3Missing) => log_in(target, timeouts, false, &questions(false)).await,
+        logged_in => logged_in,
+    }
+}
+
+async fn log_in(
+    target: &Target,
+    timeouts: Timeouts,
+    says_hello: bool,
+    more: &Pipeline,
+) -> Result<LoggedIn, HandshakeError> {
+    let ((mut connection, route), login) = (open(target, timeouts).await?, target.info().redis_settings());
+    let mut questions = Pipeline::new();
+    if says_hello {
+        let hello = questions.cmd("HELLO").arg(3);
+        if let Some(password) = login.password() {
+            hello.arg("AUTH").arg(login.username().unwrap_or("default")).arg(password);
+        }
+    } else if let Some(password) = login.password() {
+        questions.cmd("AUTH").arg(login.username()).arg(password);
+    }
+    if login.db() != 0 {
+        questions.cmd("SELECT").arg(login.db());
+    }
+    let needed = questions.len();
+    // Shown in the server's list of clients. Older servers refuse these commands, which does no harm.
+    questions.cmd("CLIENT").arg(&["SETINFO", "LIB-NAME", env!("CARGO_PKG_NAME")]);
+    questions.cmd("CLIENT").arg(&["SETINFO", "LIB-VER", env!("CARGO_PKG_VERSION")]);
+    let mut replies = Vec::new();
+    connection.outgoing().extend([&questions, more].into_iter().flat_map(Pipeline::get_packed_pipeline));
+    let count = questions.len() + more.len();
+    target.progress().set("logging in");
+    let asked = timeouts.step(Step::Login, receive(&mut connection, count, &mut replies)).await;
+    for (index, reply) in replies.iter().take(needed).enumerate() {
+        if let Wire::ServerError(error) = reply {
+            return Err(not_logged_in(error, says_hello && index == 0, target));
+        }
+    }
+    // Check this after the replies: a server with too many clients sends an error, and then closes the connection.
+    asked??;
+    target.progress().set("waiting for a reply after the login");
+    let others = replies.split_off(questions.len());
+    Ok(LoggedIn { connection, route, hello: says_hello.then(|| replies.swap_remove(0)), replies: others })
+}
+
+fn not_logged_in(error: &ServerError, is_hello: bool, target: &Target) -> HandshakeError {
+    // For an unknown command, the server repeats the first part of the arguments, which can end within the password.
+    // `printable` hides only the whole password.
+    let details = error.details().unwrap_or_default().split(", with args").next().unwrap_or_default();
+    let has_password = target.info().redis_settings().password().is_some();
+    match error.code() {
+        // The proxy of Envoy accepts nothing before `AUTH`, not even a `HELLO` with the password.
+        "NOAUTH" if is_hello && has_password => HandshakeError::Resp3Missing,
+        "NOAUTH" | "WRONGPASS" => HandshakeError::Because(target.explain_rejection()),
+        // Other errors can be temporary, and must not leave the client without notifications.
+        code if is_hello
+            && (code == "NOPROTO"
+                || is_unknown_command(error)
+                || details.to_ascii_uppercase().contains("HELLO")) =>
+        {
+            HandshakeError::Resp3Missing
+        }
+        code if details.starts_with("max number of clients") => {
+            let reply = target.printable(&format!("{code} {details}"));
+            HandshakeError::Because(format!(
+                "{reply}: raise maxclients on the server, or close other connections"
+            ))
+        }
+        code => HandshakeError::Because(target.printable(&format!("{code} {details}"))),
+    }
+}
+
+impl HandshakeError {
+    /// Like `into_reason`, but tells a proxy that closes the connection at an unknown command from a server that is down.
+    ///
+    /// The client does not try such a proxy with fewer commands: it would hide restarts, and can move keys to another server.
+    pub(super) async fn explain(self, target: &Target, timeouts: Timeouts) -> String {
+        const PROXY: &str = "answers PING, but closed the connection in the handshake (HELLO, INFO): if this is a proxy such as \
+                             twemproxy, use the address of the Redis server";
+        let ping = async {
+            let (mut connection, _) = open(target, timeouts).await?;
+            ask(&mut connection, Pipeline::new().cmd("PING"), &mut Vec::new(), timeouts).await
+        };
+        if matches!(self, HandshakeError::Closed(_))
+            && matches!(timeout(timeouts.node, ping).await, Ok(Ok(())))
+        {
+            return PROXY.to_owned();
+        }
+        self.into_reason()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure(reply: &str, says_hello: bool) -> String {
+        let Ok(Wire::ServerError(error)) = redis::parse_redis_value(reply.as_bytes()) else {
+            panic!("{reply:?} is no error")
+        };
+        let target = Target::all(&["redis://app:the%20secret@a".into()]).expect("an address").remove(0);
+        match not_logged_in(&error, says_hello, &target) {
+            HandshakeError::Resp3Missing => "RESP3 is missing".to_owned(),
+            error => error.into_reason(),
+        }
+    }
+
+    #[test]
+    fn server_without_hello_is_asked_in_the_older_protocol() {
+        for reply in [
+            "-ERR unknown command `HELLO`, with args beginning with: `3`, `AUTH`, `app`, `secret`, \r\n",
+            "-ERR unknown command 'hello', with args beginning with: '3' 'AUTH' 'app' 'secret'\r\n",
+            "-NOPROTO unsupported protocol version\r\n",
+            "-NOAUTH Authentication required.\r\n",
+            "-unsupported command 'hello'\r\n",
+            "-ERR command 'HELLO' is not allowed\r\n",
+        ] {
+            assert_eq!(failure(reply, true), "RESP3 is missing", "{reply:?}");
+        }
+    }
+
+    #[test]
+    fn server_error_does_not_show_the_password() {
+        let reply = "-ERR unknown command 'AUTH', with args beginning with: 'app' 'secret'\r\n";
+        assert_eq!(failure(reply, false), "ERR unknown command 'AUTH'");
+        for reply in ["-ERR for app: the secret\x1b[2J\r\n", "-the secret\x1b[2J\r\n"] {
+            let shown = failure(reply, true);
+            assert!(shown.ends_with("***\\u{1b}[2J"), "{shown}");
+        }
+        let reply = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+        assert!(failure(reply, true).starts_with("wrong user name or password"));
+    }
+}

@@ -1,0 +1,110 @@
+//! Asks a server and waits for its replies, on a connection that carries no locks yet.
+
+use std::io::ErrorKind;
+
+use redis::{Pipeline, PushKind, Value as Wire};
+
+use super::connection::{BadReply, Connection, Limits, MALFORMED, is_message};
+use crate::node::redis::messages::channel_of_array;
+use crate::node::redis::timeouts::{Step, TimedOut, Timeouts};
+
+/// Why a handshake failed.
+pub(crate) enum HandshakeError {
+    /// The server does not know `HELLO`, or lacks a part of RESP3.
+    Resp3Missing,
+    /// The server closed the connection instead of replying.
+    Closed(String),
+    Because(String),
+}
+
+impl HandshakeError {
+    pub(crate) fn into_reason(self) -> String {
+        match self {
+            HandshakeError::Resp3Missing => "does not know HELLO".to_owned(),
+            HandshakeError::Closed(reason) | HandshakeError::Because(reason) => reason,
+        }
+    }
+}
+
+impl<E: std::error::Error> From<E> for HandshakeError {
+    fn from(error: E) -> Self {
+        HandshakeError::Because(error.to_string())
+    }
+}
+
+impl From<TimedOut> for HandshakeError {
+    fn from(TimedOut(reason): TimedOut) -> Self {
+        HandshakeError::Because(reason)
+    }
+}
+
+impl From<BadReply> for HandshakeError {
+    fn from(BadReply(reason): BadReply) -> Self {
+        HandshakeError::Because(reason.to_owned())
+    }
+}
+
+/// Sends the questions and waits for all replies. Ignores notifications and changes of watched keys: after the handshake,
+/// every waiter of this client asks again, and every watched key is read again. Other clients ask by themselves at least
+/// once per second.
+pub(crate) async fn ask(
+    connection: &mut Connection,
+    questions: &Pipeline,
+    replies: &mut Vec<Wire>,
+    timeouts: Timeouts,
+) -> Result<(), HandshakeError> {
+    connection.outgoing().extend(questions.get_packed_pipeline());
+    timeouts.step(Step::Reply, receive(connection, questions.len(), replies)).await?
+}
+
+/// Waits until there are `count` replies. A further one is an error.
+pub(super) async fn receive(
+    connection: &mut Connection,
+    count: usize,
+    replies: &mut Vec<Wire>,
+) -> Result<(), HandshakeError> {
+    loop {
+        match connection.next_reply()? {
+            None if replies.len() == count => return Ok(()),
+            None => exchange(connection).await?,
+            // In RESP3, the reply to `SUBSCRIBE` is a message.
+            Some(Wire::Push { kind: PushKind::Subscribe, .. }) => replies.push(Wire::Okay),
+            Some(Wire::Push { .. }) => {}
+            Some(reply) if channel_of_array(&reply).is_some() => return Err(HandshakeError::Resp3Missing),
+            Some(_) if replies.len() == count => return Err(MALFORMED.into()),
+            Some(reply) => replies.push(reply),
+        }
+    }
+}
+
+/// Returns the reply to `CLUSTER SLOTS`, without parsing it. After an error, the connection must be closed.
+pub(crate) async fn ask_for_slots(
+    connection: &mut Connection,
+    timeouts: Timeouts,
+) -> Result<Vec<u8>, HandshakeError> {
+    connection.outgoing().extend(redis::cmd("CLUSTER").arg("SLOTS").get_packed_command());
+    connection.set_limits(&Limits::SLOT_MAP);
+    let reply = async {
+        loop {
+            match connection.next_unparsed()? {
+                None => exchange(connection).await?,
+                Some(bytes) if is_message(&bytes) => {}
+                Some(reply) => return Ok::<_, HandshakeError>(reply),
+            }
+        }
+    };
+    let reply = timeouts.step(Step::Reply, reply).await??;
+    connection.set_limits(&Limits::USUAL);
+    // The next `exchange` requires that nothing is left to read.
+    receive(connection, 0, &mut Vec::new()).await?;
+    Ok(reply)
+}
+
+async fn exchange(connection: &mut Connection) -> Result<(), HandshakeError> {
+    connection.exchange().await.map_err(|error| match error.kind() {
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
+            HandshakeError::Closed(error.to_string())
+        }
+        _ => error.into(),
+    })
+}
