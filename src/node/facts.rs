@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::protocol::restart_check::{Identity, InfoReply, Promotion};
 use crate::protocol::wire::{Refusal, Unknown};
 
 /// The state of a node, for diagnostics.
@@ -19,16 +20,7 @@ pub(crate) enum Facts {
     },
     /// Connected.
     Up {
-        /// The address that Sentinels or the members of a Redis Cluster have named. `None` if the server has a fixed address.
-        address: Option<Arc<str>>,
-        /// The server is the only master of a Redis Cluster.
-        is_only_master: bool,
-        /// Why the node cannot vote yet. `None` if it can.
-        waits_because: Option<Arc<str>>,
-        /// Why the client ignores its setting `appendfsync_always`: the server's configuration contradicts it.
-        contradicting_setting: Option<Arc<str>>,
-        /// Why the server cannot notify this client. `None` if it can.
-        cannot_notify_because: Option<&'static str>,
+        peer: Peer,
         /// Which master each listed Sentinel names, if they belong to separate groups.
         separate_groups: Option<String>,
         /// Why the server refuses a command that each lock needs. `None` if it accepts all of them.
@@ -45,15 +37,35 @@ impl Facts {
     }
 }
 
-/// What a server reports about itself. Fields that it does not report are `None`.
+/// What the client has concluded about the server when it connected.
+#[derive(Clone, Debug)]
+pub(crate) struct Peer {
+    /// The address that Sentinels or the members of a cluster have named. `None` for a fixed address.
+    pub address: Option<Arc<str>>,
+    /// The server is the only master of a Redis Cluster.
+    pub is_only_master: bool,
+    /// The last reason why the node could not vote. It is kept when the node can vote again.
+    pub waits_because: Option<Arc<str>>,
+    /// The setting of the server because of which the client ignores `appendfsync_always`.
+    pub contradicting_setting: Option<String>,
+    pub cannot_notify_because: Option<&'static str>,
+    /// The handshake has shown no restriction of `EVAL` or `EVALSHA`.
+    pub accepts_script_text: bool,
+}
+
+/// What a server reports about itself, as `redis/info.rs` has parsed it. Missing fields are `None`.
+///
+/// All strings are printable, except for the two ids: they must be the same in all clients.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerInfo {
     /// Kind and version, such as `redis 7.0.15`.
     pub version: Option<String>,
-    /// Whether the server is Garnet, whose scripts may not be atomic.
+    /// Whether the server is Garnet, whose scripts may not be atomic. It does not report that setting.
     pub is_garnet: bool,
     /// `master`, or another role.
     pub role: Option<String>,
+    /// `standalone`, `cluster` or `sentinel`.
+    pub mode: Option<String>,
     /// Identifies the server process.
     pub run_id: Option<String>,
     /// Identifies the history of writes.
@@ -64,8 +76,62 @@ pub(crate) struct ServerInfo {
     pub persistence: Option<String>,
     /// What the server does when its memory is full.
     pub eviction_policy: Option<String>,
-    /// Whether the server has a memory limit.
+    /// Some services have a limit, but do not report it.
     pub has_memory_limit: Option<bool>,
     /// The number of connected replicas.
     pub replicas: u64,
+    /// See [`InfoReply`] for this field and the next two.
+    pub started_with_data: bool,
+    pub started_unavailable: bool,
+    pub always_master: bool,
+    /// If the node has `appendfsync_always`: which setting of the server contradicts it.
+    pub contradicting_setting: Option<String>,
+    pub missing: Option<Missing>,
+}
+
+/// What restart protection needs, but a server does not report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Missing {
+    /// The server has refused `INFO`.
+    Info,
+    /// The first missing field. Some managed services leave fields out.
+    Field(&'static str),
+}
+
+impl ServerInfo {
+    /// Returns the role of a server that says that it is no master. It may still accept writes, like an active
+    /// replica of KeyDB.
+    pub(crate) fn other_role(&self) -> Option<&str> {
+        self.role.as_deref().filter(|role| *role != "master")
+    }
+
+    /// Returns the policy by which the server may evict keys. `None` if it never does.
+    pub(crate) fn evicts_by(&self) -> Option<&str> {
+        let policy = self.eviction_policy.as_deref()?;
+        (policy != "noeviction" && self.has_memory_limit != Some(false)).then_some(policy)
+    }
+
+    fn identity(&self) -> Option<Identity> {
+        Some(Identity {
+            run_id: self.run_id.as_deref()?.into(),
+            replication_id: self.replication_id.as_deref().unwrap_or_default().into(),
+        })
+    }
+
+    /// Returns who the server is, if it may have been promoted.
+    pub(crate) fn promoted(&self) -> Option<Identity> {
+        self.identity().filter(|_| !self.always_master && self.other_role().is_none())
+    }
+
+    /// Returns what restart protection decides from. `None` without a `run_id`.
+    pub(crate) fn for_restart_check(&self, promotion: Option<Promotion>) -> Option<InfoReply> {
+        Some(InfoReply {
+            identity: self.identity()?,
+            uptime: self.uptime,
+            started_with_data: self.started_with_data,
+            started_unavailable: self.started_unavailable,
+            always_master: self.always_master,
+            promotion,
+        })
+    }
 }

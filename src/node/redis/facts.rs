@@ -10,11 +10,10 @@ use tokio::time::timeout;
 use super::address::target::Target;
 use super::mailbox::Mailbox;
 use super::pipeline::NodeRequest;
-use super::state::Peer;
 use super::topology::{cluster, discovery};
 use super::{codec, info};
-use crate::node::facts::Facts;
-use crate::protocol::wire::{Key, Unknown};
+use crate::node::facts::{Facts, Missing, Peer, ServerInfo};
+use crate::protocol::wire::{Key, Refusal, Unknown};
 
 /// Returns the commands that acquire, renew and release a lock, with arguments that change nothing if the key is missing.
 ///
@@ -29,49 +28,47 @@ fn lock_tests(unused: &Key) -> [Cmd; 4] {
     ]
 }
 
-impl Peer {
-    /// Asks the server for its current state, on the same connection that is used for locks.
-    pub(super) async fn facts(
-        self,
-        target: &Target,
-        waits: bool,
-        (patience, node_timeout): (Duration, Duration),
-        mailbox: &Mailbox,
-        unused: &Key,
-    ) -> Facts {
-        let ask = |question| {
-            let (reply, said) = oneshot::channel();
-            mailbox.submit(NodeRequest::Question(question, reply)).run();
-            said
-        };
-        let (info, config) = (ask(redis::cmd("INFO")), ask(info::persistence()));
-        let tests = try_join_all(lock_tests(unused).map(ask));
-        let replies = async { Ok((info.await?, config.await?, tests.await?)) };
-        let (replies, separate_groups) =
-            join(timeout(patience, replies), discovery::separate_groups(target, node_timeout)).await;
-        let (info, refusal) = match replies {
-            Err(_) => (Err(Unknown::Timeout), None),
-            Ok(Err(oneshot::error::RecvError { .. })) => (Err(Unknown::ConnectionLost), None),
-            Ok(Ok((info, config, tests))) => {
-                let mut refusal = tests.iter().find_map(|reply| match reply {
-                    Wire::ServerError(error) => {
-                        Some(codec::errors::refusal(error, |text| target.printable(text)))
-                    }
-                    _ => None,
-                });
-                refusal.iter_mut().for_each(|refusal| cluster::name_open_slot(refusal, target));
-                (info::server_info(info, &config, target), refusal)
-            }
-        };
-        Facts::Up {
-            address: self.address,
-            is_only_master: self.is_only_master,
-            waits_because: waits.then_some(self.why),
-            contradicting_setting: self.contradicting_setting,
-            cannot_notify_because: self.cannot_notify_because,
-            separate_groups,
-            refusal,
-            info,
+/// Asks the server for its current state, on the same connection that is used for locks.
+pub(super) async fn of_peer(
+    peer: Peer,
+    target: &Target,
+
+    (patience, node_timeout): (Duration, Duration),
+    mailbox: &Mailbox,
+    unused: &Key,
+) -> Facts {
+    let ask = |question| {
+        let (reply, said) = oneshot::channel();
+        mailbox.submit(NodeRequest::Question(question, reply)).run();
+        said
+    };
+    let (info, config) = (ask(redis::cmd("INFO")), ask(info::persistence()));
+    let tests = try_join_all(lock_tests(unused).map(ask));
+    let replies = async { Ok((info.await?, config.await?, tests.await?)) };
+    let (replies, separate_groups) =
+        join(timeout(patience, replies), discovery::separate_groups(target, node_timeout)).await;
+    let (info, refusal) = match replies {
+        Err(_) => (Err(Unknown::Timeout), None),
+        Ok(Err(oneshot::error::RecvError { .. })) => (Err(Unknown::ConnectionLost), None),
+        Ok(Ok((info, config, tests))) => {
+            let refusal = tests.iter().find_map(|reply| refusal_in(reply, target));
+            (server_info(&info, &config, target), refusal)
         }
+    };
+    Facts::Up { peer, separate_groups, refusal, info }
+}
+
+fn server_info(reply: &Wire, config: &Wire, target: &Target) -> Result<Box<ServerInfo>, Unknown> {
+    let info = info::parse(reply, config, &Wire::Nil, target);
+    if info.missing == Some(Missing::Info) {
+        return Err(refusal_in(reply, target).map_or(Unknown::UnexpectedReply, Unknown::Refused));
     }
+    Ok(Box::new(info::for_display(info, target)))
+}
+
+fn refusal_in(reply: &Wire, target: &Target) -> Option<Refusal> {
+    let Wire::ServerError(error) = reply else { return None };
+    let mut refusal = codec::errors::refusal(error, |text| target.printable(text));
+    cluster::name_open_slot(&mut refusal, target);
+    Some(refusal)
 }

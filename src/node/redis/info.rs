@@ -27,37 +27,70 @@ use std::time::Duration;
 use redis::{Cmd, InfoDict, Value as Wire};
 
 use super::address::target::Target;
-use super::codec::errors::refusal;
 use super::transport::connection::field;
-use crate::node::facts::ServerInfo;
-use crate::protocol::restart_check::{Identity, InfoReply};
-use crate::protocol::wire::Unknown;
+use crate::node::facts::{Missing, ServerInfo};
+
+/// The client compares these words. They are never hidden, even if they contain the password.
+const KEYWORDS: [&str; 6] = ["master", "slave", "replica", "standalone", "cluster", "noeviction"];
+
+/// Parses the replies to `INFO`, [`persistence`] and `HELLO`. Each can be an error, or `Nil` if it was not asked.
+pub(super) fn parse(info: &Wire, config: &Wire, hello: &Wire, target: &Target) -> ServerInfo {
+    let info = redis::from_redis_value_ref::<InfoDict>(info).ok();
+    let missing = match &info {
+        Some(info) => missing_field(info).map(Missing::Field),
+        None => Some(Missing::Info),
+    };
+    let info = info.unwrap_or_else(|| InfoDict::new(""));
+    let text = |name: &str| info.get::<String>(name);
+    let number = |name: &str| info.get::<u64>(name);
+    let printable = |text: String| if KEYWORDS.contains(&&*text) { text } else { target.printable(&text) };
+    let version = |kind| Some(format!("{kind} {}", printable(text(&format!("{kind}_version"))?)));
+    // A user without the ACL permission for `INFO` may still use `HELLO`, and the other way round.
+    let role = text("role").or_else(|| field(hello, "role"));
+    let mode = text("redis_mode").or_else(|| text("server_mode")).or_else(|| field(hello, "mode"));
+    // A server that was a replica remembers the offset at which it left its master, until it restarts.
+    let was_never_replica = text("second_repl_offset").as_deref() == Some("-1");
+    ServerInfo {
+        version: ["dragonfly", "garnet", "kvrocks", "valkey", "redis"].into_iter().find_map(version),
+        is_garnet: text("garnet_version").is_some(),
+        role: role.map(printable),
+        mode: mode.map(printable),
+        run_id: run_id(&info),
+        replication_id: text("master_replid"),
+        uptime: number("uptime_in_seconds").map(Duration::from_secs),
+        persistence: number("aof_enabled").map(|aof| match (aof, field(config, "appendfsync")) {
+            (0, _) => "no append-only file".to_owned(),
+            (_, Some(appendfsync)) => format!("appendfsync {}", printable(appendfsync)),
+            (_, None) => "append-only file".to_owned(),
+        }),
+        eviction_policy: text("maxmemory_policy").map(printable),
+        has_memory_limit: text("maxmemory").map(|bytes| bytes != "0"),
+        replicas: number("connected_slaves").unwrap_or(0),
+        started_with_data: started_with_data(&info),
+        started_unavailable: started_unavailable(&info),
+        always_master: text("role").as_deref() == Some("master") && was_never_replica,
+        contradicting_setting: contradicting_setting(&info, config, target)
+            .filter(|_| target.appendfsync_always()),
+        missing,
+    }
+}
+
+/// Makes the ids printable, too. They can then no longer be compared.
+pub(super) fn for_display(info: ServerInfo, target: &Target) -> ServerInfo {
+    ServerInfo {
+        run_id: info.run_id.map(|id| target.printable(&id)),
+        replication_id: info.replication_id.map(|id| target.printable(&id)),
+        ..info
+    }
+}
 
 /// Returns the id of the server process. 0 is none: it is the same for all servers of a service, and after a failover.
-pub(super) fn run_id(info: &InfoDict) -> Option<String> {
+fn run_id(info: &InfoDict) -> Option<String> {
     info.get::<String>("run_id").filter(|id| !id.trim_start_matches('0').is_empty())
 }
 
-/// Reads the identity and age of a server. Returns `None` if the server does not report its `run_id`.
-pub(super) fn info_reply(info: &InfoDict) -> Option<InfoReply> {
-    let told = |name: &str| info.get::<String>(name);
-    let replication_id = told("master_replid").unwrap_or_default().into();
-    let identity = Identity { run_id: run_id(info)?.into(), replication_id };
-    let is_master = told("role").as_deref() == Some("master");
-    Some(InfoReply {
-        identity,
-        uptime: info.get("uptime_in_seconds").map(Duration::from_secs),
-        started_with_data: started_with_data(info),
-        started_unavailable: started_unavailable(info),
-        // A server that was a replica remembers the offset at which it left its master, until it restarts.
-        always_master: is_master && told("second_repl_offset").as_deref() == Some("-1"),
-        promotion: None,
-    })
-}
-
-/// Returns the first field that is missing in `INFO`, of those without which the server may have to wait. Some managed
-/// services leave fields out.
-pub(super) fn missing_field(info: &InfoDict) -> Option<&'static str> {
+/// Returns the first field that is missing in `INFO`, of those without which the server may have to wait.
+fn missing_field(info: &InfoDict) -> Option<&'static str> {
     const NEEDED: [&str; 4] = ["run_id", "uptime_in_seconds", "role", "second_repl_offset"];
     if info.contains_key(&"run_id") && run_id(info).is_none() {
         return Some("a run_id other than 0");
@@ -96,12 +129,8 @@ pub(super) fn persistence() -> Cmd {
 
 /// Returns which setting of the server contradicts `appendfsync_always`. Returns `None` if there is none, or if the
 /// server does not report it. A user without the ACL permission for `CONFIG` can still see in `INFO` that there is no log.
-pub(super) fn contradicting_setting(
-    info: Option<&InfoDict>,
-    config: &Wire,
-    target: &Target,
-) -> Option<String> {
-    if info.and_then(|info| info.get::<u64>("aof_enabled")) == Some(0) {
+fn contradicting_setting(info: &InfoDict, config: &Wire, target: &Target) -> Option<String> {
+    if info.get::<u64>("aof_enabled") == Some(0) {
         return Some("appendonly is no, not yes".to_owned());
     }
     let other_than = |name: &str, good: &str| {
@@ -114,40 +143,10 @@ pub(super) fn contradicting_setting(
         .or_else(|| other_than("no-appendfsync-on-rewrite", "no"))
 }
 
-/// Reads the replies to `INFO` and [`persistence`] for diagnostics, or returns why there is nothing to read.
-pub(super) fn server_info(info: Wire, config: &Wire, target: &Target) -> Result<Box<ServerInfo>, Unknown> {
-    let info = match info {
-        Wire::ServerError(error) => {
-            return Err(Unknown::Refused(refusal(&error, |text| target.printable(text))));
-        }
-        info => redis::from_redis_value::<InfoDict>(info).map_err(|_| Unknown::UnexpectedReply)?,
-    };
-    let told = |name: &str| {
-        let text = info.get::<String>(name)?;
-        // `diagnose` compares these words. Never hide them, even if the password is the same word.
-        Some(if matches!(&*text, "master" | "noeviction") { text } else { target.printable(&text) })
-    };
-    let number = |name: &str| info.get::<u64>(name);
-    let version = ["dragonfly", "garnet", "kvrocks", "valkey", "redis"]
-        .into_iter()
-        .find_map(|kind| Some(format!("{kind} {}", told(&format!("{kind}_version"))?)));
-    let appendfsync = field(config, "appendfsync").map(|value| target.printable(&value));
-    Ok(Box::new(ServerInfo {
-        version,
-        is_garnet: told("garnet_version").is_some(),
-        role: told("role"),
-        run_id: run_id(&info).map(|id| target.printable(&id)),
-        replication_id: told("master_replid"),
-        uptime: number("uptime_in_seconds").map(Duration::from_secs),
-        persistence: number("aof_enabled").map(|aof| match (aof, appendfsync) {
-            (0, _) => "no append-only file".to_owned(),
-            (_, Some(appendfsync)) => format!("appendfsync {appendfsync}"),
-            (_, None) => "append-only file".to_owned(),
-        }),
-        eviction_policy: told("maxmemory_policy"),
-        has_memory_limit: number("maxmemory").map(|limit| limit > 0),
-        replicas: number("connected_slaves").unwrap_or(0),
-    }))
+/// Parses fields of `INFO` that are separated by spaces.
+#[cfg(test)]
+pub(super) fn of_fields(fields: &str) -> ServerInfo {
+    parse(&Wire::BulkString(fields.replace(' ', "\r\n").into()), &Wire::Nil, &Wire::Nil, &tests::target())
 }
 
 #[cfg(test)]
@@ -158,18 +157,47 @@ mod tests {
         InfoDict::new(text)
     }
 
-    fn target() -> Target {
+    pub(super) fn target() -> Target {
         Target::all(&["redis://:master@a".into()]).expect("an address").remove(0)
     }
 
     #[test]
     fn server_info_with_the_password_is_shown_without_it() {
         let lines = "role:master\nredis_version:7-master\x1b[2J\nrun_id:master2\nmaxmemory_policy:\x07";
-        let info = server_info(Wire::BulkString(lines.into()), &Wire::Nil, &target()).expect("readable");
+        let info = for_display(of_fields(lines), &target());
         assert_eq!(info.role.as_deref(), Some("master"));
         assert_eq!(info.version.as_deref(), Some("redis 7-***\\u{1b}[2J"));
         assert_eq!(info.run_id.as_deref(), Some("***2"));
         assert_eq!(info.eviction_policy.as_deref(), Some("\\u{7}"));
+    }
+
+    /// Clients with different passwords compare the `run_id` with the same marker.
+    #[test]
+    fn password_changes_nothing_that_is_compared() {
+        let target = Target::all(&["redis://:e@a".into()]).expect("an address").remove(0);
+        let lines =
+            "run_id:1e\nmaster_replid:2e\nrole:master\nredis_mode:cluster\nmaxmemory_policy:noeviction";
+        let info = parse(&Wire::BulkString(lines.into()), &Wire::Nil, &Wire::Nil, &target);
+        let identity = info.promoted().expect("a master with a run_id");
+        assert_eq!((&*identity.run_id, &*identity.replication_id), ("1e", "2e"));
+        assert_eq!(info.mode.as_deref(), Some("cluster"));
+        assert_eq!(info.evicts_by(), None);
+    }
+
+    #[test]
+    fn server_identity_is_read_from_info() {
+        let read = |fields| of_fields(fields).for_restart_check(None);
+        let known = |fields| read(fields).expect("it says who it is");
+        let master = known("run_id:a master_replid:r uptime_in_seconds:7 role:master second_repl_offset:-1");
+        assert_eq!((&*master.identity.run_id, &*master.identity.replication_id), ("a", "r"));
+        assert_eq!((master.uptime, master.always_master), (Some(Duration::from_secs(7)), true));
+        assert!(!known("run_id:a role:master second_repl_offset:4711").always_master, "once a replica");
+        assert!(!known("run_id:a role:slave second_repl_offset:-1").always_master);
+        for silent in ["", "master_replid:r role:master", "run_id:0", "run_id:0000", "run_id:"] {
+            assert_eq!(read(silent), None, "{silent}");
+        }
+        let bare = known("run_id:a");
+        assert_eq!((bare.uptime, bare.always_master), (None, false), "at its worst");
     }
 
     #[test]
@@ -225,12 +253,12 @@ mod tests {
             let array =
                 Wire::Array(pairs.iter().flat_map(|(name, value)| [text(name), text(value)]).collect());
             for config in [map, array] {
-                assert_eq!(contradicting_setting(None, &config, &target).as_deref(), says, "{config:?}");
+                assert_eq!(contradicting_setting(&info(""), &config, &target).as_deref(), says, "{config:?}");
             }
         }
         for nothing in [Wire::Nil, Wire::Array(Vec::new()), Wire::Map(Vec::new())] {
-            assert_eq!(contradicting_setting(Some(&info("aof_enabled:1")), &nothing, &target), None);
-            let without_log = contradicting_setting(Some(&info("aof_enabled:0")), &nothing, &target);
+            assert_eq!(contradicting_setting(&info("aof_enabled:1"), &nothing, &target), None);
+            let without_log = contradicting_setting(&info("aof_enabled:0"), &nothing, &target);
             assert_eq!(without_log.as_deref(), Some("appendonly is no, not yes"));
         }
     }

@@ -124,13 +124,13 @@ pub(crate) async fn establish(
     let node = &node.for_attempt(Timer::now() + timeouts.connect).await?;
     let Some(directory) = node.directory() else {
         let mut link = link_to(node, timeouts, notifications).await?;
-        if link.mode.as_deref() == Some("cluster") {
+        if link.info.mode.as_deref() == Some("cluster") {
             let address = node.as_cluster(votes::recommended(node, &mut link, timeouts).await);
             let unfit = Some(format!("is a member of a Redis Cluster: write {address}"));
             return Ok(Established { link, master: None, unfit });
         }
-        let promotion = link.promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
-        set_promotion(&mut link, promotion);
+        link.promotion =
+            link.ask_for_promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
         link.confirm_route(timeouts).await.map_err(HandshakeError::into_reason)?;
         return Ok(Established { link, master: None, unfit: None });
     };
@@ -160,24 +160,23 @@ async fn link_to_master(
     let has_other_masters = !master.is_only_one();
     let linked = async {
         let mut link = link_to(&server, timeouts, notifications).await.map_err(at_server)?;
-        if link.other_role().is_some() {
+        if link.info.other_role().is_some() {
             return Err(at_server("is no longer the master".to_owned()));
         }
-        let promotion = match &directory.lookup {
-            Lookup::Name(_) => Some(promotion),
+        link.promotion = match &directory.lookup {
+            Lookup::Name(_) => link.info.run_id.is_some().then_some(promotion),
             Lookup::Slot(part) => {
                 match votes::agree(part, &server, &mut link, timeouts, is_read_only).await {
                     Ok(()) => {}
                     Err(Disagreement::Unfit(reason)) => return Ok((link, Some(reason))),
                     Err(Disagreement::Because(reason)) => return Err(reason),
                 }
-                if link.run_id.is_none() && has_other_masters {
+                if link.info.run_id.is_none() && has_other_masters {
                     link.settled_at = Some(SystemClock.now() + SETTLED);
                 }
                 settled_promotion(part, &mut link, notifications, timeouts).await.map_err(at_server)?
             }
         };
-        set_promotion(&mut link, promotion);
         Ok((link, None))
     };
     let (link, unfit) = tokio::select! {
@@ -196,12 +195,6 @@ pub(crate) async fn separate_groups(node: &Target, patience: Duration) -> Option
     master.reported.borrow().separate_groups()
 }
 
-fn set_promotion(link: &mut Link, promotion: Option<Promotion>) {
-    if let Some(info_reply) = &mut link.info_reply {
-        info_reply.promotion = promotion;
-    }
-}
-
 /// Returns when a master of a cluster was promoted, or `None` if it was always a master or has no `run_id`. Fails if
 /// other clients may still use the former master.
 async fn settled_promotion(
@@ -210,15 +203,16 @@ async fn settled_promotion(
     notifications: &Notifications,
     timeouts: Timeouts,
 ) -> Result<Option<Promotion>, String> {
-    let stored = link.promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
-    let Some(identity) = link.promoted() else { return Ok(None) };
+    let stored =
+        link.ask_for_promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
+    let Some(identity) = link.info.promoted() else { return Ok(None) };
     let (promotion, reason) = match stored {
         Some(stored) => (stored, "less than 2 s ago, so other clients may still use the former master"),
         None => {
             let (now, mut noticed) = (SystemClock.now(), lock(&part.noticed));
             let (_, since) = match noticed.take() {
-                Some(known) if known.0 == *identity => noticed.insert(known),
-                _ => noticed.insert((identity.clone(), now)),
+                Some(known) if known.0 == identity => noticed.insert(known),
+                _ => noticed.insert((identity, now)),
             };
             const REASON: &str = "but has not stored when: wait 2 s. Only if this recurs without a failover, check the ACL permissions in docs/servers.md, such as +hmget and +hset";
             (Promotion { age: now.since(*since), epoch: 0 }, REASON)

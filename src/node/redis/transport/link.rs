@@ -7,12 +7,13 @@ use redis::Pipeline;
 use super::connection::Connection;
 use super::dial::Route;
 use super::questions::{HandshakeError, ask};
+use crate::node::facts::ServerInfo;
 use crate::node::redis::address::target::Target;
 use crate::node::redis::codec::encode::WaitListAccess;
 use crate::node::redis::messages::Notifications;
 use crate::node::redis::scripts::{MASTER_SINCE, ScriptCall};
 use crate::node::redis::timeouts::{Step, Timeouts};
-use crate::protocol::restart_check::{Identity, InfoReply, Promotion};
+use crate::protocol::restart_check::{Identity, Promotion};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::Key;
 use crate::system::calls::resolve;
@@ -32,25 +33,11 @@ pub(crate) struct Link {
     pub(crate) may_use_wait_lists: bool,
     /// Namespaces whose wait lists this client may not use.
     pub(crate) forbidden_wait_lists: Vec<Box<[u8]>>,
-    /// What the server reports about itself. `None` if the user may not ask.
-    pub(crate) role: Option<String>,
-    pub(crate) mode: Option<String>,
-    pub(crate) run_id: Option<String>,
+    pub(crate) info: ServerInfo,
     /// The settings of this node.
     pub(crate) target: Target,
-    /// The server has answered `INFO`, with whatever fields.
-    pub(crate) has_info: bool,
-    pub(crate) info_reply: Option<InfoReply>,
-    /// A field that the server should report, but does not.
-    pub(crate) missing_field: Option<&'static str>,
-    /// Why the client ignores its setting `appendfsync_always`: the server's configuration contradicts it.
-    pub(crate) contradicting_setting: Option<String>,
-    /// The policy by which the server may evict keys. `None` if it never does.
-    pub(crate) eviction_policy: Option<String>,
-    /// The server reports a memory limit. Some services have one, but do not report it.
-    pub(crate) has_memory_limit: bool,
-    /// Other commands may run in the middle of a script. Garnet does not report whether its setting prevents this.
-    pub(crate) is_garnet: bool,
+    /// When the server became the master, if this is known.
+    pub(crate) promotion: Option<Promotion>,
     /// Until this time, other clients may still use a former master, so this server must not renew a lock.
     pub(crate) settled_at: Option<Instant>,
 }
@@ -94,28 +81,18 @@ impl Link {
 
     /// Returns what tells this server from others: its `run_id`, or else the address that its Redis Cluster has named.
     pub(crate) fn server_id(&self) -> Option<String> {
-        self.run_id.clone().or_else(|| self.target.cluster_part().map(|_| self.target.address().to_string()))
-    }
-
-    /// Returns the role of a server that says that it is no master. It may still accept writes, like an active replica of KeyDB.
-    pub(crate) fn other_role(&self) -> Option<&str> {
-        self.role.as_deref().filter(|role| *role != "master")
-    }
-
-    /// Returns who the server is, if it may have been promoted.
-    pub(crate) fn promoted(&self) -> Option<&Identity> {
-        let info_reply = self.info_reply.as_ref()?;
-        (!info_reply.always_master && self.other_role().is_none()).then_some(&info_reply.identity)
+        let address = || self.target.cluster_part().map(|_| self.target.address().to_string());
+        self.info.run_id.clone().or_else(address)
     }
 
     /// Returns for how long clients have known that this server was promoted. The first client that asks this starts the time, and
     /// stores it on the server. Returns `None` if there is no usable answer, for example because the user has no ACL permission for the key.
-    pub(crate) async fn promotion(
+    pub(crate) async fn ask_for_promotion(
         &mut self,
         notifications: &Notifications,
         timeouts: Timeouts,
     ) -> Result<Option<Promotion>, HandshakeError> {
-        let Some(Identity { run_id, replication_id }) = self.promoted() else { return Ok(None) };
+        let Some(Identity { run_id, replication_id }) = self.info.promoted() else { return Ok(None) };
         let mut questions = Pipeline::new();
         // Users who may not load scripts can use it afterwards.
         questions.cmd("SCRIPT").arg("LOAD").arg(MASTER_SINCE.text);
