@@ -113,7 +113,7 @@ async fn proxy_that_closes_the_connection_is_named() {
     // A load balancer without a server closes each connection, too.
     server.kill();
     let error = refusal(at_hello.address()).await;
-    assert!(!error.contains("proxy"), "{error}");
+    assert!(error.contains("check that the server runs"), "{error}");
 }
 
 #[tokio::test]

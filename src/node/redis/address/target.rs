@@ -74,18 +74,17 @@ impl Target {
     }
 
     /// Returns the address that the user must write if this server is a member of a Redis Cluster.
-    pub(crate) fn as_cluster(&self, votes: usize) -> String {
-        let options = if votes == 3 { "?votes=3" } else { "" };
+    pub(crate) fn as_cluster(&self) -> String {
         #[cfg(feature = "tls")]
         let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
         #[cfg(not(feature = "tls"))]
         let scheme = "redis";
         match self.info.addr() {
             ConnectionAddr::Tcp(host, port) if host.contains(':') => {
-                format!("{scheme}+cluster://[{host}]:{port}{options}")
+                format!("{scheme}+cluster://[{host}]:{port}")
             }
-            ConnectionAddr::Tcp(host, port) => format!("{scheme}+cluster://{host}:{port}{options}"),
-            _ => format!("{scheme}+cluster://host1,host2{options}"),
+            ConnectionAddr::Tcp(host, port) => format!("{scheme}+cluster://{host}:{port}"),
+            _ => format!("{scheme}+cluster://host1,host2"),
         }
     }
 

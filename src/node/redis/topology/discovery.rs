@@ -125,8 +125,10 @@ pub(crate) async fn establish(
     let Some(directory) = node.directory() else {
         let mut link = link_to(node, timeouts, notifications).await?;
         if link.info.mode.as_deref() == Some("cluster") {
-            let address = node.as_cluster(votes::recommended(node, &mut link, timeouts).await);
-            let unfit = Some(format!("is a member of a Redis Cluster: write {address}"));
+            let address = node.as_cluster();
+            let unfit = Some(format!(
+                "is a member of a Redis Cluster: write {address}?votes=3, or with fewer than three masters {address}"
+            ));
             return Ok(Established { link, master: None, unfit });
         }
         link.promotion =

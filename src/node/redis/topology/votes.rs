@@ -104,34 +104,12 @@ pub(crate) async fn agree(
     Ok(())
 }
 
-/// Returns the number of votes that works in the cluster of a server: the stored one, or else 3 if the votes are on three masters.
-pub(crate) async fn recommended(server: &Target, link: &mut Link, timeouts: Timeouts) -> usize {
-    let Ok(map) = slot_map(&mut link.connection, server, timeouts).await else { return 1 };
-    let votes = Votes { server, map, timeouts };
-    let is_three =
-        match timeout(timeouts.connect / 2, votes.at_master(&HashTag::new(DEFAULT_TAG), None)).await {
-            Ok(Ok(Stored::Number(number))) => number == "3",
-            _ => votes.masters_of_three_votes().len() == 3,
-        };
-    if is_three { 3 } else { 1 }
-}
-
 impl Votes<'_> {
     fn master_of(&self, tag: &HashTag) -> Result<&Address, String> {
         let master = self.map.servers_of(tag.slot()).first();
         master
             .map(|master| &master.address)
             .ok_or_else(|| format!("no server has the hash slot {}", tag.slot()))
-    }
-
-    fn masters_of_three_votes(&self) -> Vec<&Address> {
-        let mut masters = Vec::new();
-        for master in tags_of_three_votes().iter().filter_map(|tag| self.master_of(tag).ok()) {
-            if !masters.contains(&master) {
-                masters.push(master);
-            }
-        }
-        masters
     }
 
     /// Fails if no majority is possible, because all three votes are on one master.

@@ -1,22 +1,23 @@
 //! Logs in on a new connection, with RESP3 if the server has it.
 
 use redis::{Pipeline, ServerError, Value as Wire};
-use tokio::time::timeout;
 
 use super::connection::Connection;
 use super::dial::{Route, open};
-use super::questions::{HandshakeError, ask, receive};
+use super::questions::{HandshakeError, receive};
 use crate::node::redis::address::target::Target;
 use crate::node::redis::codec::errors::is_unknown_command;
 use crate::node::redis::timeouts::{Step, Timeouts};
 
+/// twemproxy closes the connection at an unknown command. The client does not try it with fewer commands: it
+/// would hide restarts, and can move keys to another server.
+const CLOSED: &str = "closed the connection in the handshake: check that the server runs, and whether it needs \
+                      TLS (rediss://); behind a proxy such as twemproxy, use the address of the Redis server";
+
 /// Connects to a Sentinel or a member of a cluster, and logs in. The connection may use RESP2.
 pub(crate) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Connection, HandshakeError> {
     let target = &*target.with_current_login(timeouts.connect).await.map_err(HandshakeError::Because)?;
-    match negotiate(target, timeouts, |_| Pipeline::new()).await {
-        Ok(LoggedIn { connection, .. }) => Ok(connection),
-        Err(error) => Err(HandshakeError::Because(error.explain(target, timeouts).await)),
-    }
+    Ok(negotiate(target, timeouts, |_| Pipeline::new()).await?.connection)
 }
 
 /// Returns whether the server replies to a script on a new connection, even with an error.
@@ -87,7 +88,10 @@ async fn log_in(
         }
     }
     // Check this after the replies: a server with too many clients sends an error, and then closes the connection.
-    asked??;
+    match asked? {
+        Err(HandshakeError::Closed(_)) => return Err(HandshakeError::Because(CLOSED.to_owned())),
+        asked => asked?,
+    }
     target.progress().set("waiting for a reply after the login");
     let others = replies.split_off(questions.len());
     Ok(LoggedIn { connection, route, hello: says_hello.then(|| replies.swap_remove(0)), replies: others })
@@ -117,26 +121,6 @@ fn not_logged_in(error: &ServerError, is_hello: bool, target: &Target) -> Handsh
             ))
         }
         code => HandshakeError::Because(target.printable(&format!("{code} {details}"))),
-    }
-}
-
-impl HandshakeError {
-    /// Like `into_reason`, but tells a proxy that closes the connection at an unknown command from a server that is down.
-    ///
-    /// The client does not try such a proxy with fewer commands: it would hide restarts, and can move keys to another server.
-    pub(super) async fn explain(self, target: &Target, timeouts: Timeouts) -> String {
-        const PROXY: &str = "answers PING, but closed the connection in the handshake (HELLO, INFO): if this is a proxy such as \
-                             twemproxy, use the address of the Redis server";
-        let ping = async {
-            let (mut connection, _) = open(target, timeouts).await?;
-            ask(&mut connection, Pipeline::new().cmd("PING"), &mut Vec::new(), timeouts).await
-        };
-        if matches!(self, HandshakeError::Closed(_))
-            && matches!(timeout(timeouts.node, ping).await, Ok(Ok(())))
-        {
-            return PROXY.to_owned();
-        }
-        self.into_reason()
     }
 }
 
