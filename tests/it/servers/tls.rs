@@ -204,7 +204,7 @@ async fn distant_server_with_tls_grants_a_lock() {
     let node = NodeConfig::new(format!("rediss://{}", proxy.address())).ca_certificate(authority.pem());
     gets_a_lock(over([node.clone()])).await;
     proxy.hold(Direction::BOTH);
-    refused_because(over([node]), "timed out in the TLS handshake").await;
+    refused_because(over([node]), "timed out while waiting for the TLS handshake").await;
 }
 
 #[tokio::test]

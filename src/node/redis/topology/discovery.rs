@@ -34,6 +34,7 @@ use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
 use crate::node::redis::address::sentinels::ListedSentinels;
 use crate::node::redis::address::target::{Directory, Target};
 use crate::node::redis::messages::Notifications;
+use crate::node::redis::progress::Step;
 use crate::node::redis::timeouts::Timeouts;
 use crate::node::redis::transport::handshake::link_to;
 use crate::node::redis::transport::link::Link;
@@ -155,7 +156,7 @@ async fn link_to_master(
     notifications: &Notifications,
     is_read_only: bool,
 ) -> Result<Result<Established, Unconfirmed>, String> {
-    node.progress().set("discovering the master");
+    node.progress().set(Step::Discovery);
     let mut master = ConfirmedMaster::find(directory, timeouts, notifications).await?;
     let (server, promotion) = (node.at(&master.address)?, master.promotion);
     let at_server = |reason: String| format!("{}: {reason}", server.address());

@@ -12,8 +12,8 @@ use tokio::time::{Instant as Timer, timeout};
 use super::connection::Connection;
 use super::questions::HandshakeError;
 use crate::node::redis::address::target::Target;
-use crate::node::redis::progress::Progress;
-use crate::node::redis::timeouts::{Step, Timeouts};
+use crate::node::redis::progress::{Progress, Step};
+use crate::node::redis::timeouts::Timeouts;
 use crate::system::calls::resolve;
 
 /// How long one address of a name is tried alone, as in Happy Eyeballs.
@@ -62,9 +62,9 @@ async fn connect(
     timeouts: Timeouts,
     progress: &Progress,
 ) -> Result<(TcpStream, Route), HandshakeError> {
-    progress.set("looking up the host name");
+    progress.set(Step::Lookup);
     let addresses = timeouts.step(Step::Lookup, resolve(host, port)).await??;
-    progress.set("opening the TCP connection");
+    progress.set(Step::Tcp);
     let found_at = Timer::now();
     let (mut addresses, mut tries) = (addresses.into_iter(), FuturesUnordered::new());
     let mut failure = HandshakeError::Because("the host name has no address".to_owned());
@@ -93,7 +93,7 @@ async fn secure(
 ) -> Result<Connection, HandshakeError> {
     Ok(match target.tls() {
         Some(tls) => {
-            target.progress().set("TLS handshake");
+            target.progress().set(Step::Tls);
             let secured = timeouts.step(Step::Tls, tls.over(stream)).await?;
             Connection::over(secured.map_err(|error| HandshakeError::Because(target.printable(&error)))?)
         }

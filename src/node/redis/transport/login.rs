@@ -7,7 +7,8 @@ use super::dial::{Route, open};
 use super::questions::{HandshakeError, receive};
 use crate::node::redis::address::target::Target;
 use crate::node::redis::codec::errors::is_unknown_command;
-use crate::node::redis::timeouts::{Step, Timeouts};
+use crate::node::redis::progress::Step;
+use crate::node::redis::timeouts::Timeouts;
 
 /// twemproxy closes the connection at an unknown command. The client does not try it with fewer commands: it
 /// would hide restarts, and can move keys to another server.
@@ -80,7 +81,7 @@ async fn log_in(
     let mut replies = Vec::new();
     connection.outgoing().extend([&questions, more].into_iter().flat_map(Pipeline::get_packed_pipeline));
     let count = questions.len() + more.len();
-    target.progress().set("logging in");
+    target.progress().set(Step::Login);
     let asked = timeouts.step(Step::Login, receive(&mut connection, count, &mut replies)).await;
     for (index, reply) in replies.iter().take(needed).enumerate() {
         if let Wire::ServerError(error) = reply {
@@ -92,7 +93,7 @@ async fn log_in(
         Err(HandshakeError::Closed(_)) => return Err(HandshakeError::Because(CLOSED.to_owned())),
         asked => asked?,
     }
-    target.progress().set("waiting for a reply after the login");
+    target.progress().set(Step::Reply);
     let others = replies.split_off(questions.len());
     Ok(LoggedIn { connection, route, hello: says_hello.then(|| replies.swap_remove(0)), replies: others })
 }

@@ -6,7 +6,8 @@ use redis::{Pipeline, PushKind, Value as Wire};
 
 use super::connection::{BadReply, Connection, Limits, MALFORMED, is_message};
 use crate::node::redis::messages::channel_of_array;
-use crate::node::redis::timeouts::{Step, TimedOut, Timeouts};
+use crate::node::redis::progress::Step;
+use crate::node::redis::timeouts::{TimedOut, Timeouts};
 
 /// Why a handshake failed.
 pub(crate) enum HandshakeError {
