@@ -1,4 +1,4 @@
-//! Asks a connected server for its current state, for diagnostics.
+//! Collects the state of a node, for diagnostics.
 
 use std::time::Duration;
 
@@ -8,8 +8,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::address::target::Target;
+use super::context::NodeContext;
 use super::mailbox::Mailbox;
 use super::pipeline::NodeRequest;
+use super::state::ConnectionState;
 use super::topology::{cluster, discovery};
 use super::{codec, info};
 use crate::node::facts::{Facts, Missing, Peer, ServerInfo};
@@ -28,15 +30,31 @@ fn lock_tests(unused: &Key) -> [Cmd; 4] {
     ]
 }
 
+/// Describes a node that is not connected.
+pub(super) async fn of_unconnected(node: &NodeContext, state: &ConnectionState) -> Facts {
+    let advice = match node.target.cluster_part() {
+        Some(_) => {
+            "use the same votes in all clients. With votes=3, put the hash slots 252, 12447 and 8382 on three \
+             different masters: see docs/cluster.md"
+        }
+        None => "correct the list of nodes: only independent masters can vote",
+    };
+    Facts::Down {
+        can_never_vote: state.is_unfit().then_some(advice),
+        reason: state.reason().unwrap_or_default(),
+        separate_groups: discovery::separate_groups(&node.target, node.timeouts.node).await,
+    }
+}
+
 /// Asks the server for its current state, on the same connection that is used for locks.
 pub(super) async fn of_peer(
+    node: &NodeContext,
     peer: Peer,
-    target: &Target,
-
-    (patience, node_timeout): (Duration, Duration),
     mailbox: &Mailbox,
     unused: &Key,
+    patience: Duration,
 ) -> Facts {
+    let target = &node.target;
     let ask = |question| {
         let (reply, said) = oneshot::channel();
         mailbox.submit(NodeRequest::Question(question, reply)).run();
@@ -46,7 +64,7 @@ pub(super) async fn of_peer(
     let tests = try_join_all(lock_tests(unused).map(ask));
     let replies = async { Ok((info.await?, config.await?, tests.await?)) };
     let (replies, separate_groups) =
-        join(timeout(patience, replies), discovery::separate_groups(target, node_timeout)).await;
+        join(timeout(patience, replies), discovery::separate_groups(target, node.timeouts.node)).await;
     let (info, refusal) = match replies {
         Err(_) => (Err(Unknown::Timeout), None),
         Ok(Err(oneshot::error::RecvError { .. })) => (Err(Unknown::ConnectionLost), None),

@@ -33,6 +33,7 @@ use super::votes::{self, Disagreement};
 use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
 use crate::node::redis::address::sentinels::ListedSentinels;
 use crate::node::redis::address::target::{Directory, Target};
+use crate::node::redis::context::NodeContext;
 use crate::node::redis::messages::Notifications;
 use crate::node::redis::progress::Step;
 use crate::node::redis::timeouts::Timeouts;
@@ -115,14 +116,10 @@ pub(crate) struct Established {
 
 /// Makes one attempt to connect to a node: finds its server first, if the address can change. An error is a text for users, and never
 /// contains a password.
-pub(crate) async fn establish(
-    node: &Target,
-    timeouts: Timeouts,
-    notifications: &Notifications,
-    is_read_only: bool,
-) -> Result<Established, String> {
-    let timeouts = timeouts.within(timeouts.max_attempt());
-    let node = &node.for_attempt(Timer::now() + timeouts.connect).await?;
+pub(crate) async fn establish(context: &NodeContext) -> Result<Established, String> {
+    let notifications = &context.notifications;
+    let timeouts = context.timeouts.within(context.timeouts.max_attempt());
+    let node = &context.target.for_attempt(Timer::now() + timeouts.connect).await?;
     let Some(directory) = node.directory() else {
         let mut link = link_to(node, timeouts, notifications).await?;
         if link.info.mode.as_deref() == Some("cluster") {
@@ -137,7 +134,7 @@ pub(crate) async fn establish(
         link.confirm_route(timeouts).await.map_err(HandshakeError::into_reason)?;
         return Ok(Established { link, master: None, unfit: None });
     };
-    let attempt = || link_to_master(node, directory, timeouts, notifications, is_read_only);
+    let attempt = || link_to_master(node, directory, timeouts, context);
     match attempt().await? {
         // A stall of the servers outlasts a confirmation, although the master stays the same.
         Err(Unconfirmed(_)) if !timeouts.is_hard_limit => attempt().await?,
@@ -153,9 +150,9 @@ async fn link_to_master(
     node: &Target,
     directory: &Directory,
     timeouts: Timeouts,
-    notifications: &Notifications,
-    is_read_only: bool,
+    context: &NodeContext,
 ) -> Result<Result<Established, Unconfirmed>, String> {
+    let notifications = &context.notifications;
     node.progress().set(Step::Discovery);
     let mut master = ConfirmedMaster::find(directory, timeouts, notifications).await?;
     let (server, promotion) = (node.at(&master.address)?, master.promotion);
@@ -169,7 +166,7 @@ async fn link_to_master(
         link.promotion = match &directory.lookup {
             Lookup::Name(_) => link.info.run_id.is_some().then_some(promotion),
             Lookup::Slot(part) => {
-                match votes::agree(part, &server, &mut link, timeouts, is_read_only).await {
+                match votes::agree(part, &server, &mut link, timeouts, context.all.is_read_only).await {
                     Ok(()) => {}
                     Err(Disagreement::Unfit(reason)) => return Ok((link, Some(reason))),
                     Err(Disagreement::Because(reason)) => return Err(reason),

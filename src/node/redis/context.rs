@@ -1,0 +1,64 @@
+//! What all parts of a node share: its handle, its task, and the pipeline of each connection.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::watch;
+use tokio::time::Instant as Timer;
+
+use super::address::target::Target;
+use super::messages::{Notifications, Watched};
+use super::owners::ServerOwners;
+use super::timeouts::Timeouts;
+use crate::protocol::restart_check::Voters;
+use crate::protocol::time::Instant;
+use crate::protocol::wire::NodeIndex;
+use crate::system::sync::lock;
+
+/// One node. Kept over reconnects.
+pub(super) struct NodeContext {
+    pub(super) index: NodeIndex,
+    pub(super) target: Target,
+    pub(super) timeouts: Timeouts,
+    pub(super) notifications: Notifications,
+    pub(super) watched: Watched,
+    pub(super) all: Arc<AllNodes>,
+}
+
+/// What the nodes of one client have in common.
+pub(super) struct AllNodes {
+    pub(super) voters: SharedVoters,
+    pub(super) owners: ServerOwners,
+    /// One for each node. `None` while it is disconnected.
+    pub(super) connections: Box<[Mutex<Option<Activity>>]>,
+    /// Whether fenced locks are allowed on a server that may evict them.
+    pub(super) allows_eviction: bool,
+    /// The client acquires no locks, so it must not store a number of votes.
+    pub(super) is_read_only: bool,
+}
+
+/// The time from which each node of a client can vote.
+pub(super) type SharedVoters = Arc<watch::Sender<Voters>>;
+
+/// Shows other nodes whether a connection works: see `silence.rs`.
+#[derive(Clone, Copy)]
+pub(super) struct Activity {
+    pub(super) connected_at: Timer,
+    /// `None` while no reply is missing.
+    pub(super) silent_since: Option<Timer>,
+}
+
+impl NodeContext {
+    /// Returns the time from which the node can vote. If all nodes started recently, this time can become
+    /// earlier when the last node is connected.
+    pub(super) fn votes_from(&self) -> Instant {
+        self.all.voters.borrow().votes_from(self.index)
+    }
+
+    pub(super) fn is_only_node(&self) -> bool {
+        self.all.connections.len() == 1
+    }
+
+    pub(super) fn set_activity(&self, activity: Option<Activity>) {
+        *lock(&self.all.connections[self.index]) = activity;
+    }
+}
