@@ -1,0 +1,133 @@
+//! Logs the status of a node when it changes, and keeps its metrics current. A reconnect to the same server
+//! repeats no warning.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::context::NodeContext;
+use super::eligibility::wait_until_it_can_vote;
+use super::state::ConnectionState;
+use super::transport::link::Link;
+use super::waits::Wait;
+use crate::monitoring;
+use crate::node::facts::ServerInfo;
+use crate::protocol::restart_check::Reason;
+use crate::system::clock::{Clock, SystemClock};
+
+/// Only waits that are longer than this are logged.
+const LONG_WAIT: Duration = Duration::from_secs(1);
+
+/// The status of a node, as the log shows it.
+#[derive(Default)]
+pub(super) struct NodeLog {
+    risks: Vec<Risk>,
+    voting: Voting,
+}
+
+/// How a server can lose a lock that is held.
+#[derive(PartialEq)]
+enum Risk {
+    Evicts { policy: String },
+    Garnet,
+    NotDurable { why: String },
+}
+
+#[derive(Default)]
+enum Voting {
+    #[default]
+    NeverWaited,
+    Waits(Wait),
+    VotesAfter(Wait),
+}
+
+pub(super) fn connection(node: &str, before: &ConnectionState, after: &ConnectionState) {
+    monitoring::node_connected(node, after.is_up());
+    match (before, after) {
+        (ConnectionState::Connecting(_), ConnectionState::Up(_)) => debug!(node, "node connected"),
+        (_, ConnectionState::Up(_)) => info!(node, "node connected again"),
+        (ConnectionState::Down(before), ConnectionState::Down(reason)) if before == reason => {}
+        (ConnectionState::Unfit(before), ConnectionState::Unfit(reason)) if before == reason => {}
+        (_, ConnectionState::Down(reason)) => warn!(node, reason, "node is not connected"),
+        (_, ConnectionState::Unfit(reason)) => error!(node, reason, "node can never vote"),
+        (_, ConnectionState::Connecting(_)) => {}
+    }
+}
+
+impl NodeLog {
+    /// Reports the server of a new connection.
+    pub(super) fn server(&mut self, node: &str, link: &Link) {
+        let risks = Risk::all_of(&link.info);
+        for risk in risks.iter().filter(|risk| !self.risks.contains(risk)) {
+            risk.log(node);
+        }
+        self.risks = risks;
+        if !link.tracks_keys {
+            debug!(node, "node does not report changed keys");
+        }
+        if let Err(reason) = link.notifies {
+            debug!(node, reason, "node sends no notifications");
+        }
+    }
+
+    /// Follows a connected node until it can vote.
+    pub(super) async fn voting(&mut self, node: &NodeContext, wait: Option<&Wait>) {
+        let is_long = timeout(LONG_WAIT, wait_until_it_can_vote(node)).await.is_err();
+        if is_long
+            && let Some(wait) = wait
+            && !self.has_shown(wait)
+        {
+            log_wait(node, wait);
+            self.voting = Voting::Waits(wait.clone());
+        }
+        wait_until_it_can_vote(node).await;
+        if let Voting::Waits(wait) = &self.voting {
+            info!(node = node.target.name(), "node can vote now");
+            self.voting = Voting::VotesAfter(wait.clone());
+        }
+        monitoring::node_can_vote(node.target.name(), true);
+    }
+
+    fn has_shown(&self, wait: &Wait) -> bool {
+        matches!(&self.voting, Voting::Waits(shown) | Voting::VotesAfter(shown) if shown == wait)
+    }
+}
+
+fn log_wait(context: &NodeContext, wait: &Wait) {
+    const MESSAGE: &str = "node cannot vote yet: it may have lost locks that are still held";
+    let node = context.target.name();
+    let why = &*wait.why;
+    let ready_in = format!("{:.1?}", context.votes_from().since(SystemClock.now()));
+    // In a new deployment, this is normal.
+    if wait.reason == Reason::Age {
+        info!(node, why, %ready_in, "{MESSAGE}");
+    } else {
+        warn!(node, why, %ready_in, "{MESSAGE}");
+    }
+}
+
+impl Risk {
+    fn all_of(info: &ServerInfo) -> Vec<Risk> {
+        let risks = [
+            info.contradicting_setting.clone().map(|why| Risk::NotDurable { why }),
+            info.evicts_by().map(|policy| Risk::Evicts { policy: policy.to_owned() }),
+            info.is_garnet.then_some(Risk::Garnet),
+        ];
+        risks.into_iter().flatten().collect()
+    }
+
+    fn log(&self, node: &str) {
+        match self {
+            Risk::Evicts { policy } => {
+                warn!(node, policy, "node may evict locks that are held: set maxmemory-policy to noeviction");
+            }
+            Risk::Garnet => warn!(
+                node,
+                "node is Garnet: start it with --lua-transaction-mode, or two clients can hold the same lock"
+            ),
+            Risk::NotDurable { why } => {
+                warn!(node, why, "appendfsync_always is ignored: the node may lose locks in a restart");
+            }
+        }
+    }
+}
