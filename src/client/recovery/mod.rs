@@ -7,28 +7,30 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
+use self::status::{Status, remedy};
 use crate::client::context::ClientContext;
 use crate::node::{Listener, ReplySender};
 use crate::protocol::claim::attempt::LockKind;
 use crate::protocol::event::{AcquireFailure, Action, FailureReason};
-use crate::protocol::fencing::floor::{FencingAfterDataLoss, Floor, Obstacle};
+use crate::protocol::fencing::floor::{FencingAfterDataLoss, Floor};
 use crate::protocol::fencing::marker::{Nonce, SharedConfig};
 use crate::protocol::fencing::recovery::MarkerRecovery;
 use crate::protocol::fencing::token::{FencingToken, Proposer, highest_by_clock};
 use crate::protocol::report::Report;
 use crate::protocol::round::{Round, RoundId};
-use crate::protocol::settings::{LONGEST_TTL, LockConfig};
-use crate::protocol::text::printable;
+use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, NodeAnswer, NodeIndex};
 use crate::system::clock::{Clock, strict_timeout_at, timeout_at};
 use crate::system::sync::lock;
 
+mod status;
+
+pub(crate) use self::status::WRONG_CLOCK;
+
 /// Why a node cannot vote for fenced locks yet.
 const MARKER_IS_MISSING: &str =
     "is new, or may have lost fencing tokens in a restart, a failover or a slot migration";
-
-pub(crate) const WRONG_CLOCK: &str = "the clocks of the servers and this client differ by more than 10 minutes, or have done so: correct them, and start all servers";
 
 /// Node recovery for one namespace. It lives as long as the client, but has a task only while nodes wait.
 pub(crate) struct NodeRecovery {
@@ -49,37 +51,9 @@ pub(crate) struct NodeRecovery {
 struct RecoveryState {
     marker_recovery: MarkerRecovery,
     proposer: Proposer,
-    /// What was logged for each node.
-    logged: Box<[LoggedState]>,
-    /// It was logged that a majority cannot vote yet.
-    wait_is_logged: bool,
-    /// It was logged that new tokens are derived from the clocks.
-    clock_is_logged: bool,
+    status: Status,
     /// [`ask_regularly`] is running.
     has_task: bool,
-}
-
-/// Only waits that are longer than this are logged.
-const LONG_WAIT: Duration = Duration::from_secs(1);
-
-/// The last state of a node, and its last obstacle since it could last vote. While the node is asked again, nothing changes.
-#[derive(Clone, Copy, Debug, Default)]
-struct LoggedState {
-    is_ready: bool,
-    obstacle: Option<Obstacle>,
-}
-
-#[derive(Clone, Copy)]
-enum RecoveryMessage {
-    /// This node still cannot vote after its wait.
-    Blocked(NodeIndex, Obstacle),
-    /// This node cannot vote any more.
-    LostTokens(NodeIndex),
-    ContinuesFromClock,
-    Available,
-    NotAvailable {
-        ready_in: Duration,
-    },
 }
 
 impl NodeRecovery {
@@ -95,7 +69,6 @@ impl NodeRecovery {
         let marker_recovery =
             MarkerRecovery::new(key.clone(), config, shared_config, after_data_loss, nonces);
         let proposer = Proposer::new(context.clock.wall_clock_at_origin());
-        let logged = vec![LoggedState::default(); config.quorum.nodes()].into();
         Arc::new(NodeRecovery {
             context: Arc::downgrade(context),
             key,
@@ -105,9 +78,7 @@ impl NodeRecovery {
             state: Mutex::new(RecoveryState {
                 marker_recovery,
                 proposer,
-                logged,
-                wait_is_logged: false,
-                clock_is_logged: false,
+                status: Status::new(config.quorum),
                 has_task: false,
             }),
             changes: watch::Sender::default(),
@@ -190,7 +161,7 @@ impl NodeRecovery {
         let marker_recovery = &lock(&self.state).marker_recovery;
         let obstacles: Vec<_> =
             (0..self.config.quorum.nodes()).filter_map(|node| marker_recovery.obstacle(node)).collect();
-        if let Some(remedy) = obstacles.iter().find_map(|obstacle| self.remedy(*obstacle)) {
+        if let Some(remedy) = obstacles.iter().find_map(|obstacle| remedy(*obstacle, &self.config)) {
             return Some(remedy);
         }
         let has_asked_in_vain = !obstacles.is_empty();
@@ -218,34 +189,18 @@ impl NodeRecovery {
         }
     }
 
-    /// Returns `None` if only the answers of nodes are missing.
-    fn remedy(&self, obstacle: Obstacle) -> Option<String> {
-        let name = |node: NodeIndex| &self.config.nodes[node];
-        match obstacle {
-            Obstacle::Silence | Obstacle::TooFewNodes => None,
-            Obstacle::WrongClock => Some(WRONG_CLOCK.to_owned()),
-            Obstacle::WrongToken(node) => Some(format!(
-                "the fencing token of {} is far ahead of the clocks: correct the clocks of all servers, then delete the key NAMESPACE#node on that server",
-                name(node)
-            )),
-            Obstacle::OtherSettings(node) => Some(format!(
-                "cannot vote while {} has the settings of other clients: use the same settings in all clients, then call reconfigure",
-                name(node)
-            )),
-        }
-    }
-
     fn act(self: &Arc<Self>, act: impl FnOnce(&mut MarkerRecovery, Instant, &mut Vec<Action>)) {
         let Some(context) = self.context.upgrade() else { return };
         let mut actions = Vec::new();
-        let (messages, needs_task) = {
+        let (before, after, needs_task) = {
             let mut state = lock(&self.state);
             state.marker_recovery.allow_new_from(context.voters.borrow().new_namespaces_from());
             state.marker_recovery.expect_at_most(highest_by_own_clock(&*context.clock));
             act(&mut state.marker_recovery, context.clock.now(), &mut actions);
             let is_due = state.marker_recovery.wake_at() < Instant::NEVER;
             let needs_task = is_due && !std::mem::replace(&mut state.has_task, true);
-            (self.new_log_messages(context.clock.now(), &mut state, &actions), needs_task)
+            let status = state.status.next(&state.marker_recovery, &actions, context.clock.now());
+            (std::mem::replace(&mut state.status, status.clone()), status, needs_task)
         };
         if needs_task {
             context.runtime.spawn(ask_regularly(Arc::downgrade(self), context.clock.clone()));
@@ -253,87 +208,10 @@ impl NodeRecovery {
         self.changes.send_replace(());
         self.progress.notify_waiters();
         // Not under the lock: a log subscriber may block, and an answer may arrive at once.
-        messages.into_iter().for_each(|message| self.log(message));
+        after.log_changes(&before, self.key.namespace(), &self.config);
         for action in actions {
             if let Action::Send { node, round, command } = action {
                 context.nodes[node].submit(command, ReplySender::new(self.clone(), round, node)).run();
-            }
-        }
-    }
-
-    /// Returns the log messages for what has changed since the last call.
-    fn new_log_messages(
-        &self,
-        now: Instant,
-        state: &mut RecoveryState,
-        actions: &[Action],
-    ) -> Vec<RecoveryMessage> {
-        let RecoveryState { marker_recovery, logged, wait_is_logged, clock_is_logged, .. } = state;
-        let mut messages = Vec::new();
-        for (node, logged) in logged.iter_mut().enumerate() {
-            let was = *logged;
-            if marker_recovery.can_vote(node) {
-                *logged = LoggedState { is_ready: true, ..LoggedState::default() };
-            } else if marker_recovery.is_waiting(node) {
-                logged.is_ready = false;
-                let obstacle = marker_recovery.obstacle(node).filter(|found| *found != Obstacle::Silence);
-                logged.obstacle = obstacle.or(was.obstacle);
-            }
-            if logged.obstacle != was.obstacle {
-                messages.extend(logged.obstacle.map(|obstacle| RecoveryMessage::Blocked(node, obstacle)));
-            }
-            if was.is_ready && !logged.is_ready {
-                messages.push(RecoveryMessage::LostTokens(node));
-            }
-        }
-        let by_the_clock = |action: &Action| matches!(action, Action::Send { node, .. } if marker_recovery.uses_clock_for_tokens(*node));
-        if actions.iter().any(by_the_clock) && !std::mem::replace(clock_is_logged, true) {
-            messages.push(RecoveryMessage::ContinuesFromClock);
-        }
-
-        let majority = self.config.quorum.majority();
-        let mut ready_in: Vec<Duration> = (0..self.config.quorum.nodes())
-            .map(|node| {
-                if marker_recovery.can_vote(node) { now } else { marker_recovery.votes_from(node) }.since(now)
-            })
-            .collect();
-        ready_in.sort_unstable();
-        let ready_in = ready_in[majority - 1];
-        let is_ready = logged.iter().filter(|logged| logged.is_ready).count() >= majority;
-        *clock_is_logged &= !is_ready;
-        if is_ready && std::mem::take(wait_is_logged) {
-            messages.push(RecoveryMessage::Available);
-        } else if !is_ready && !*wait_is_logged && (LONG_WAIT..LONGEST_TTL * 2).contains(&ready_in) {
-            *wait_is_logged = true;
-            messages.push(RecoveryMessage::NotAvailable { ready_in });
-        }
-        messages
-    }
-
-    fn log(&self, message: RecoveryMessage) {
-        let namespace = printable(&String::from_utf8_lossy(self.key.namespace()));
-        let name = |node: NodeIndex| &self.config.nodes[node];
-        match message {
-            RecoveryMessage::Blocked(_, Obstacle::WrongToken(node)) => error!(
-                node = %name(node),
-                %namespace,
-                "the largest fencing token of this node is far ahead of the clocks, so other nodes cannot use it: correct the clocks of all servers, then delete the key NAMESPACE#node on this node"
-            ),
-            RecoveryMessage::Blocked(node, obstacle) => warn!(
-                node = %name(node),
-                %namespace,
-                reason = self.remedy(obstacle).as_deref(),
-                "node cannot vote for fenced locks: too few other nodes know the last fencing token (see fencing_after_data_loss)"
-            ),
-            RecoveryMessage::LostTokens(node) => {
-                warn!(node = %name(node), %namespace, "node cannot vote for fenced locks: it may have lost fencing tokens");
-            }
-            RecoveryMessage::ContinuesFromClock => {
-                info!(%namespace, "too few nodes know the last fencing token: new tokens start ten minutes ahead of the clocks of the nodes");
-            }
-            RecoveryMessage::Available => info!(%namespace, "fenced locks and elections are available"),
-            RecoveryMessage::NotAvailable { ready_in } => {
-                info!(%namespace, ?ready_in, "fenced locks and elections are not available yet: the nodes are new, or have restarted");
             }
         }
     }
