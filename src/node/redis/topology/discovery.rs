@@ -125,7 +125,8 @@ pub(crate) async fn establish(context: &NodeContext) -> Result<Established, Stri
         if link.info.mode.as_deref() == Some("cluster") {
             let address = node.as_cluster();
             let unfit = Some(format!(
-                "is a member of a Redis Cluster: write {address}?votes=3, or with fewer than three masters {address}"
+                "is a member of a Redis Cluster: write {address}?votes=3, or {address} if its other clients \
+                 do, or if it has fewer than three masters"
             ));
             return Ok(Established { link, master: None, unfit });
         }

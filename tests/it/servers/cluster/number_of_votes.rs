@@ -22,10 +22,12 @@ async fn refusal(address: &str) -> String {
     promptly(builder(address).connect()).await.expect_err("refused").to_string()
 }
 
-/// Connects with the plain address of a member, and returns the address that the error recommends.
-async fn recommended_at(member: &Server) -> String {
+/// Connects with the plain address of a member. Returns the addresses that the error names, for three votes and
+/// for one.
+async fn recommended_at(member: &Server) -> [String; 2] {
     let error = refusal(&member.address()).await;
-    error.split_once("write ").unwrap_or_else(|| panic!("{error}")).1.to_owned()
+    let addresses = error.split([' ', ',']).filter(|word| word.starts_with("redis+cluster://"));
+    addresses.map(str::to_owned).collect::<Vec<_>>().try_into().expect(&error)
 }
 
 async fn gets_a_lock(address: &str) {
@@ -65,7 +67,7 @@ async fn new_client_without_the_key_starts_from_two_copies() {
 async fn votes_changed_as_documented_refuse_the_former_number() {
     let mut cluster = RedisCluster::start(3, NEVER_DOWN).await;
     let (one_vote, three_votes) = (as_locks(&cluster), as_locks(&cluster) + "?votes=3");
-    let recommended = recommended_at(&cluster.masters[1]).await;
+    let [recommended, like_other_clients] = recommended_at(&cluster.masters[1]).await;
     assert!(recommended.ends_with("?votes=3"), "{recommended}");
     gets_a_lock(&recommended).await;
 
@@ -88,7 +90,7 @@ async fn votes_changed_as_documented_refuse_the_former_number() {
     assert!(
         refusal(&three_votes).await.contains("with votes=1, and this client with votes=3: remove ?votes=3")
     );
-    gets_a_lock(&recommended_at(&cluster.masters[1]).await).await;
+    gets_a_lock(&like_other_clients).await;
     busy.finish().await;
     cluster.masters[0].kill();
     cluster.replicas[0].kill();
@@ -102,7 +104,7 @@ async fn advice_for_a_cluster_with_one_master_gives_a_lock() {
     let error = promptly(builder(&*three_votes).connect()).await.expect_err("one vote at most");
     assert!(matches!(error, ConnectError::Unfit { .. }), "{error}");
     assert!(error.to_string().contains("only one master: remove ?votes=3"), "{error}");
-    let recommended = recommended_at(&cluster.masters[0]).await;
+    let [_, recommended] = recommended_at(&cluster.masters[0]).await;
     gets_a_lock(&three_votes.replace("?votes=3", "")).await;
     gets_a_lock(&recommended).await;
 }
