@@ -1,8 +1,10 @@
 //! Tries on connections that were closed while the process was frozen. A runtime without threads is frozen between its calls.
 
+use std::time::Duration;
+
 use harness::proxy::{Direction, Proxy};
 use harness::{Cluster, over, promptly, until};
-use redlock_quorum::{AcquireError, AnyLock};
+use redlock_quorum::{AcquireError, AnyLock, Once};
 use tokio::runtime::Runtime;
 
 use crate::common::{all_vote, connected, new_runtime, tried};
@@ -31,6 +33,14 @@ fn first_try_after_a_thaw_gets_each_kind_of_lock() {
             let result = function.block_on(lock.try_run(async |_| ()));
             assert!(matches!(result, Ok(Some(()))), "{nodes} nodes, {lock:?}: {result:?}");
         }
+
+        function.block_on(all_vote(&redlock));
+        for server in &cluster.servers {
+            servers.block_on(server.kill_clients());
+        }
+        let job = redlock.once("h").slot("1").acquire_timeout(Duration::ZERO);
+        let result = function.block_on(job.run(async |_| ()));
+        assert!(matches!(result, Ok(Once::Ran(()))), "{nodes} nodes: {result:?}");
     }
 }
 
