@@ -21,14 +21,14 @@ impl ActiveClaim {
         }
     }
 
-    /// Call this when a wait for the release has ended without a result.
+    /// Call this when a wait for the release has ended.
     pub(super) fn record_if_overdue(self: &Arc<Self>) {
         if self.release_lacks_quorum() {
             *lock(&self.claims.overdue_release) = Arc::downgrade(self);
         }
     }
 
-    fn release_lacks_quorum(&self) -> bool {
+    pub(super) fn release_lacks_quorum(&self) -> bool {
         lock(&self.state).release_replies.lack(self.config.quorum)
     }
 }

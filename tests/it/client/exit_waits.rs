@@ -1,8 +1,9 @@
-//! How long the drops of many guards wait for servers that hang.
+//! How long drops and `shutdown` wait for servers that hang, or hold back writes.
 
 use std::time::Instant;
 
 use harness::Cluster;
+use redlock_quorum::AnyLock;
 use tokio::runtime::Runtime;
 
 use crate::common::{acquired, ms, secs};
@@ -66,4 +67,39 @@ fn drops_with_an_own_thread_wait_once_for_a_hung_server() {
     assert!(start.elapsed() < secs(5), "{:?}", start.elapsed());
     cluster.servers[0].cont();
     servers.block_on(cluster.assert_nothing_left());
+}
+
+/// The process ends after the drop of its runtime, and a paused server then discards the release.
+#[test]
+fn exit_with_an_own_thread_outlasts_a_pause_of_writes() {
+    let servers = Runtime::new().expect("a runtime");
+    let cluster = servers.block_on(Cluster::start(1));
+    let server = &cluster.servers[0];
+    let redlock = servers.block_on(cluster.builder().own_thread(true).connect()).expect("reachable");
+    let locks: [AnyLock; 5] = [
+        redlock.mutex("a").into(),
+        redlock.mutex_all(["b", "c"]).into(),
+        redlock.semaphore("d", 2).into(),
+        redlock.rwlock("e").read().into(),
+        redlock.rwlock("f").write().into(),
+    ];
+    for lock in locks {
+        let runtime = Runtime::new().expect("a runtime");
+        let guard = runtime.block_on(lock.acquire()).expect("free");
+        servers.block_on(server.pause_writes(ms(800)));
+        runtime.block_on(async { drop(guard) });
+        drop(runtime);
+        assert_eq!(servers.block_on(server.keys()), [""; 0], "{lock:?}");
+    }
+}
+
+#[tokio::test]
+async fn shutdown_outlasts_a_pause_of_writes() {
+    let cluster = Cluster::start(1).await;
+    let redlock = cluster.redlock().await;
+    let guard = acquired(redlock.mutex("a")).await;
+    cluster.servers[0].pause_writes(secs(1)).await;
+    drop(guard);
+    redlock.shutdown(secs(10)).await;
+    assert_eq!(cluster.servers[0].keys().await, [""; 0]);
 }

@@ -189,3 +189,17 @@ async fn shutdown_ends_waiting_callers_and_held_permits() {
     }
     assert!(nodes.keys(0).iter().all(|key| key.starts_with("redlock:semaphore:a:")), "{:?}", nodes.keys(0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_long_only_for_a_quorum_and_only_until_its_timeout() {
+    for (hung, timeout, limit) in [(1, secs(30), ms(250)), (2, secs(30), ms(2_500)), (2, ms(700), ms(750))] {
+        let nodes = MemoryNodes::new(3);
+        let redlock = nodes.redlock();
+        for node in 0..hung {
+            nodes.delay(node, secs(60));
+        }
+        let start = tokio::time::Instant::now();
+        redlock.shutdown(timeout).await;
+        assert!(start.elapsed() <= limit, "{hung} hung nodes, {timeout:?}: {:?}", start.elapsed());
+    }
+}

@@ -46,6 +46,19 @@ async fn standby_that_is_signalled_as_it_wins_leaves_no_key() {
     assert_eq!(left.await.into_iter().flatten().collect::<Vec<_>>(), [""; 0]);
 }
 
+#[tokio::test]
+async fn writer_that_is_signalled_during_a_pause_of_writes_frees_its_gate() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let _reader = cluster.redlock().await.rwlock("a").read().acquire().await.expect("free");
+    let command = redlock(&cluster).args(["run", "a", "--write", "--", "true"]).spawn().expect("started");
+    until("it waits behind its gate", async || server.type_in("EXISTS redlock#wait:a").await).await;
+    server.pause_writes(Duration::from_secs(1)).await;
+    kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
+    output_of(command).await;
+    assert_eq!(server.value("redlock:rwlock:a").await, None);
+}
+
 /// After an exit code of 0, a script would continue as if the program had run.
 #[tokio::test]
 async fn signalled_waiter_reports_the_signal_with_any_sh() {

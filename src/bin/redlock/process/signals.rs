@@ -64,7 +64,8 @@ pub(crate) async fn release_on_signal<T>(
         signal = interrupted => signal,
         result = run => return result,
     };
-    redlock.shutdown(Duration::from_secs(1)).await;
+    // As long as a normal exit waits for a slow server.
+    redlock.shutdown(Duration::from_secs(2)).await;
     end_by(signal);
     std::process::exit(128 + signal.as_raw())
 }
