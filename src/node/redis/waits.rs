@@ -7,6 +7,9 @@ use crate::node::facts::Missing;
 use crate::protocol::restart_check::{Eligibility, Identity, InfoReply, Reason};
 use crate::protocol::time::Instant;
 
+const NO_INFO: &str =
+    "INFO is forbidden, so restarts cannot be detected, and each new client waits: grant +info";
+
 /// A period in which a node cannot vote. It can span several connections.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Wait {
@@ -67,7 +70,7 @@ impl Waits {
         missing: Option<Missing>,
     ) -> String {
         let because = match missing {
-            Some(Missing::Info) => "INFO is forbidden, so ".to_owned(),
+            Some(Missing::Info) => return NO_INFO.to_owned(),
             Some(Missing::Field(field)) => format!("INFO does not contain {field}, so "),
             None => String::new(),
         };
@@ -177,7 +180,7 @@ mod tests {
             (Some(server("b", 22, -1)), "not the same server as before"),
             (Some(server("b", 900, 5)), "its data may be a copy from another server"),
             (Some(resynchronized), "its master_replid has changed: it got its first replica, or other data"),
-            (None, "INFO is forbidden, so restarts cannot be detected"),
+            (None, NO_INFO),
         ] {
             let mut connect = node();
             assert_eq!(&*connect(100, Some(&first), None).why, "started 3 s before this client connected");

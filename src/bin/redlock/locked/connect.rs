@@ -100,7 +100,7 @@ async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Res
     match &*last_error.borrow() {
         Some(_) if tells_at_once => {}
         Some(error) => tell(error),
-        None => warn("still connects, because too few servers have replied or can vote"),
+        None => warn("still connecting: too few servers have replied or can vote (see redlock status)"),
     }
     attempts.await
 }

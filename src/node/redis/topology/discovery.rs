@@ -126,7 +126,7 @@ pub(crate) async fn establish(context: &NodeContext) -> Result<Established, Stri
             let address = node.as_cluster();
             let unfit = Some(format!(
                 "is a member of a Redis Cluster: write {address}?votes=3, or {address} if its other clients \
-                 do, or if it has fewer than three masters"
+                 do, or if it has fewer than three masters (one address for the whole cluster, with your login)"
             ));
             return Ok(Established { link, master: None, unfit });
         }
