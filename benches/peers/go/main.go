@@ -1,191 +1,148 @@
-// One measurement of redsync, bsm/redislock or rueidislock, as described in src/work.rs.
+// The process that uses redsync. src/work.rs describes its input and output.
 package main
 
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"os"
-	"runtime"
-	"strconv"
+	"slices"
 	"sync"
+	"syscall"
 	"time"
 
-	"github.com/bsm/redislock"
 	"github.com/go-redsync/redsync/v4"
 	redsyncredis "github.com/go-redsync/redsync/v4/redis"
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
-	"github.com/redis/rueidis"
-	"github.com/redis/rueidis/rueidislock"
+	"github.com/redis/go-redis/v9/logging"
 )
 
-// Longer than any measurement, except if locks are renewed.
-var ttl = 20 * time.Second
+const (
+	ttl         = 10 * time.Second
+	warmUpCalls = 10
+	// Just enough for the distant server.
+	nodeTimeout = 50 * time.Millisecond
+)
 
-// Waits until it has the lock, and returns a function that releases it.
-type acquire func() (release func())
-
-// Returns a client, which is a function that describes a lock.
-func connect(library string, nodes []string) func(key string) acquire {
-	switch library {
-	case "redsync":
-		var pools []redsyncredis.Pool
-		for _, node := range nodes {
-			pools = append(pools, goredis.NewPool(redis.NewClient(&redis.Options{Addr: node})))
-		}
-		client := redsync.New(pools...)
-		return func(key string) acquire {
-			retry := redsync.WithRetryDelay(time.Millisecond)
-			mutex := client.NewMutex(key, redsync.WithExpiry(ttl), redsync.WithTries(1<<30), retry)
-			return func() func() {
-				must(mutex.Lock())
-				return func() {
-					_, err := mutex.Unlock()
-					must(err)
-				}
-			}
-		}
-	case "redislock":
-		client := redislock.New(redis.NewClient(&redis.Options{Addr: nodes[0]}))
-		return func(key string) acquire {
-			return func() func() {
-				for {
-					lock, err := client.Obtain(context.Background(), key, ttl, nil)
-					// Retries at once, like the benchmark in the README of rueidislock.
-					if !errors.Is(err, redislock.ErrNotObtained) {
-						must(err)
-						return func() { must(lock.Release(context.Background())) }
-					}
-				}
-			}
-		}
-	case "rueidislock":
-		client, err := rueidislock.NewLocker(rueidislock.LockerOption{
-			ClientOption:   rueidis.ClientOption{InitAddress: nodes},
-			KeyValidity:    ttl,
-			KeyMajority:    1,
-			NoLoopTracking: true,
-		})
-		must(err)
-		return func(key string) acquire {
-			return func() func() {
-				_, cancel, err := client.WithContext(context.Background(), key)
-				must(err)
-				return cancel
-			}
-		}
+type order struct {
+	Peer struct {
+		FailFast   bool  `json:"fail_fast"`
+		MaxBackoff int64 `json:"max_backoff"`
 	}
-	panic("unknown library: " + library)
+	Nodes      []string
+	Callers    int
+	SharedLock *string `json:"shared_lock"`
+	Hold       int64
 }
 
-type outcome struct {
-	Count uint64    `json:"count"`
-	Total uint64    `json:"total"`
-	Times []float64 `json:"times_us"`
+type call struct {
+	Began  int64   `json:"began"`
+	Held   []int64 `json:"held"`
+	Ended  int64   `json:"ended"`
+	Failed bool    `json:"failed"`
+}
+
+type client func(name string) *redsync.Mutex
+
+func connect(order order) client {
+	logging.Disable()
+	var pools []redsyncredis.Pool
+	for _, node := range order.Nodes {
+		pools = append(pools, goredis.NewPool(redis.NewClient(&redis.Options{
+			Addr: node,
+			// With fail-fast, a caller sends its next command before the slowest server has replied.
+			PoolSize:        2*order.Callers + 8,
+			PoolTimeout:     nodeTimeout,
+			ReadTimeout:     nodeTimeout,
+			MaxRetries:      -1,
+			DialerRetries:   1,
+			DisableIdentity: true,
+			// RESP3 would look for push messages before each command.
+			Protocol: 2,
+		})))
+	}
+	locks := redsync.New(pools...)
+	options := []redsync.Option{
+		redsync.WithExpiry(ttl),
+		redsync.WithTries(math.MaxInt),
+		redsync.WithFailFast(order.Peer.FailFast),
+		redsync.WithTimeoutFactor(nodeTimeout.Seconds() / ttl.Seconds()),
+		redsync.WithRetryDelayFunc(func(int) time.Duration {
+			return rand.N(time.Duration(order.Peer.MaxBackoff) * time.Microsecond)
+		}),
+	}
+	return func(name string) *redsync.Mutex { return locks.NewMutex(name, options...) }
 }
 
 func main() {
-	library, work, nodes := os.Args[1], os.Args[2], os.Args[7:]
-	tasks, err := strconv.Atoi(os.Args[3])
-	must(err)
-	threads, err := strconv.Atoi(os.Args[4])
-	must(err)
-	runtime.GOMAXPROCS(threads)
-	startMillis, err := strconv.ParseInt(os.Args[5], 10, 64)
-	must(err)
-	seconds, err := strconv.ParseFloat(os.Args[6], 64)
-	must(err)
+	var order order
+	must(json.Unmarshal([]byte(os.Args[2]), &order))
+	client := connect(order)
+	inParallel(order.Callers, func(caller int) []call {
+		return useFreeLocks(client, caller, func(calls int) bool { return calls < warmUpCalls })
+	})
+	fmt.Println()
 
-	if work == "held" {
-		ttl = 10 * time.Second
-	}
-	clients := []func(string) acquire{connect(library, nodes)}
-	for work == "clients" && len(clients) < tasks || work == "handoff" && len(clients) < 2 {
-		clients = append(clients, connect(library, nodes))
-	}
-	start := time.Now().Add(max(time.Until(time.UnixMilli(startMillis)), 100*time.Millisecond))
-	end := start.Add(time.Duration(seconds * float64(time.Second)))
-	sum := outcome{Times: []float64{}}
-	if work == "held" {
-		release := clients[0]("bench/one")()
-		time.Sleep(time.Until(end))
-		release()
-	} else if work == "handoff" {
-		sum = handOff(clients[0]("bench/one"), clients[1]("bench/one"), start, end)
-	} else {
-		outcomes := make([]outcome, tasks)
-		var running sync.WaitGroup
-		for task := range tasks {
-			key := "bench/one"
-			if work == "pairs" {
-				key = fmt.Sprintf("bench/%d", task)
-			}
-			acquire := clients[task%len(clients)](key)
-			running.Go(func() { outcomes[task] = acquireAndRelease(acquire, work == "pairs", start, end) })
+	var end int64
+	_, err := fmt.Scanln(&end)
+	must(err)
+	calls := inParallel(order.Callers, func(caller int) []call {
+		if order.SharedLock != nil {
+			return compete(client, *order.SharedLock, order.Hold, end)
 		}
-		running.Wait()
-		for _, outcome := range outcomes {
-			sum.Count += outcome.Count
-			sum.Total += outcome.Total
-			sum.Times = append(sum.Times, outcome.Times...)
-		}
-	}
-	must(json.NewEncoder(os.Stdout).Encode(sum))
+		return useFreeLocks(client, caller, func(int) bool { return now() < end })
+	})
+	must(json.NewEncoder(os.Stdout).Encode(calls))
 }
 
-func acquireAndRelease(acquire acquire, hasOwnLock bool, start, end time.Time) (result outcome) {
-	for requested := time.Now(); requested.Before(end); {
-		release := acquire()
-		acquired := time.Now()
-		release()
-		released := time.Now()
-		result.Total++
-		if !released.Before(start) && released.Before(end) {
-			result.Count++
-		}
-		if !requested.Before(start) {
-			done := acquired
-			if hasOwnLock {
-				done = released
-			}
-			result.Times = append(result.Times, micros(done.Sub(requested)))
-		}
-		requested = released
+func inParallel(callers int, work func(caller int) []call) []call {
+	calls := make([][]call, callers)
+	var running sync.WaitGroup
+	for caller := range callers {
+		running.Go(func() { calls[caller] = work(caller) })
 	}
-	return result
+	running.Wait()
+	return slices.Concat(calls...)
 }
 
-func handOff(current, next acquire, start, end time.Time) (result outcome) {
-	type acquisition struct {
-		release func()
-		at      time.Time
+func useFreeLocks(client client, caller int, goesOn func(calls int) bool) (calls []call) {
+	process := os.Getpid()
+	for goesOn(len(calls)) {
+		mutex := client(fmt.Sprintf("%d/%d/%d", process, caller, now()))
+		calls = append(calls, use(context.Background(), mutex, 0))
 	}
-	release := current()
-	for time.Now().Before(end) {
-		acquisitions := make(chan acquisition, 1)
-		go func() {
-			release := next()
-			acquisitions <- acquisition{release, time.Now()}
-		}()
-		time.Sleep(time.Duration(4_000+137*(result.Total%8)) * time.Microsecond)
-		released := time.Now()
-		release()
-		acquired := <-acquisitions
-		release = acquired.release
-		current, next = next, current
-		result.Total++
-		if !released.Before(start) {
-			result.Count++
-			result.Times = append(result.Times, max(0, micros(acquired.at.Sub(released))))
-		}
-	}
-	release()
-	return result
+	return calls
 }
 
-func micros(duration time.Duration) float64 { return float64(duration) / float64(time.Microsecond) }
+func compete(client client, name string, hold, end int64) (calls []call) {
+	turn, cancel := context.WithDeadline(context.Background(), time.UnixMicro(end))
+	defer cancel()
+	for now() < end {
+		calls = append(calls, use(turn, client(name), hold))
+	}
+	return calls
+}
+
+func use(turn context.Context, mutex *redsync.Mutex, hold int64) call {
+	began := now()
+	if mutex.LockContext(turn) != nil {
+		return call{Began: began, Ended: now(), Failed: turn.Err() == nil}
+	}
+	acquired := now()
+	// time.Sleep can be a millisecond late.
+	for left := hold; left > 0; left = acquired + hold - now() {
+		span := syscall.NsecToTimespec(left * 1000)
+		_ = syscall.Nanosleep(&span, nil)
+	}
+	held := []int64{acquired, now()}
+	released, _ := mutex.Unlock()
+	return call{Began: began, Held: held, Ended: now(), Failed: !released}
+}
+
+func now() int64 { return time.Now().UnixMicro() }
 
 func must(err error) {
 	if err != nil {

@@ -1,62 +1,67 @@
-//! Compares lock libraries on the same Redis servers. `benches/README.md` explains how to run it.
+//! Compares lock libraries on the same Redis servers. `benches/README.md` explains the method.
 //!
-//! For each measurement of a Rust library, the program starts itself again, with the arguments that `work.rs`
-//! describes.
+//! `tables.rs` says what is measured. This process runs the proxies, and starts new client processes for each turn.
 
-mod cases;
-mod cluster;
-mod distance;
+mod figures;
 mod library;
 mod measure;
-mod monitor;
+mod network;
 mod page;
-mod report;
+mod proxy;
+mod tables;
+mod timer;
 mod work;
 
-use std::error::Error;
+use crate::network::Network;
+use crate::tables::Table;
 
-use harness::blocking::Servers;
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-use crate::cases::cases;
+const USAGE: &str = "usage: benches/peers/run [network|contention|loopback [TEXT]]";
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let named = |name| Table::ALL.into_iter().find(|table| table.name() == name).ok_or(USAGE);
     match arguments[..] {
-        [] => compare(false, None),
-        ["--quick"] => compare(true, None),
-        ["--only", name] => compare(false, Some(name)),
-        ["--quick", "--only", name] | ["--only", name, "--quick"] => compare(true, Some(name)),
-        [library, work, tasks, threads, start, seconds, ref nodes @ ..] if !nodes.is_empty() => {
-            let order = work::Order {
-                work,
-                tasks: tasks.parse()?,
-                start: start.parse()?,
-                seconds: seconds.parse()?,
-                nodes,
-            };
-            let outcome = library::run(library, threads.parse()?, &order);
-            println!("{}", serde_json::to_string(&outcome)?);
-            Ok(())
-        }
-        _ => Err("usage: benches/peers/run [--service] [--quick] [--only NAME]".into()),
+        [] => write_page(),
+        ["--work", order] => work::perform(&serde_json::from_str(order)?),
+        [table] => measure(&[named(table)?], "").map(drop),
+        [table, only] => measure(&[named(table)?], only).map(drop),
+        _ => Err(USAGE.into()),
     }
 }
 
-/// Measures all cases whose name contains `only`. Only a complete run writes the results into `docs/performance.md`.
-fn compare(is_quick: bool, only: Option<&str>) -> Result<(), Box<dyn Error>> {
-    let mut cases = cases();
-    cases.retain(|case| only.is_none_or(|only| case.name().contains(only)));
-    if cases.is_empty() {
-        return Err("no case has this name".into());
+fn write_page() -> Result<()> {
+    for (table, results) in Table::ALL.iter().zip(measure(&Table::ALL, "")?) {
+        page::write(table.name(), &results)?;
     }
-    let rounds = if is_quick { 3 } else { 7 };
-    let (servers, cluster) = (Servers::start(5), cluster::start()?);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let results = runtime.block_on(measure::measure(&cases, rounds, &servers.addresses, &cluster.addresses));
-    println!("\n{}", report::tables(&cases, &results));
-    if !is_quick && only.is_none() {
-        page::write(report::COMMAND, &report::for_the_manual(&cases, &results))?;
+    page::write("conditions", &page::conditions())
+}
+
+/// Prints and returns the tables, with the rows whose first cells contain `only`.
+#[tokio::main(flavor = "current_thread")]
+async fn measure(tables: &[Table], only: &str) -> Result<Vec<String>> {
+    let mut network = Network::start()?;
+    let namespace_is_old_at = tables::create_fenced_namespace(&mut network).await?;
+    let mut results = Vec::new();
+    for &table in tables {
+        let mut cases = table.cases();
+        cases.retain(|case| case.cells().contains(only));
+        if cases.is_empty() {
+            return Err(format!("no row contains {only:?}").into());
+        }
+        println!("\n{}", table.header());
+        if table == Table::Contention {
+            tokio::time::sleep_until(namespace_is_old_at).await;
+        }
+        let mut lines = vec![table.header().to_owned()];
+        for case in cases {
+            let row = table.measure_row(case, &mut network).await?;
+            println!("{row}");
+            lines.push(row);
+        }
+        results.push(lines.join("\n"));
     }
-    Ok(())
+    Ok(results)
 }

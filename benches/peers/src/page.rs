@@ -6,18 +6,19 @@ use std::process::Command;
 const PAGE: &str = "../../docs/performance.md";
 const END: &str = "<!-- End of the results. -->";
 
-/// Replaces the results of this command, which are between two comments.
-pub fn write(command: &str, results: &str) -> Result<(), Box<dyn Error>> {
-    let (page, begin) = (std::fs::read_to_string(PAGE)?, format!("<!-- Written by {command}. -->\n"));
+/// Replaces what is between the comment with this name and the next [`END`].
+pub fn write(name: &str, results: &str) -> Result<(), Box<dyn Error>> {
+    let page = std::fs::read_to_string(PAGE)?;
+    let begin = format!("<!-- Written by benches/peers/run: {name}. -->");
     let (before, rest) = page.split_once(&begin).ok_or("no place for the results")?;
     let (_, after) = rest.split_once(END).ok_or("no end of the results")?;
-    Ok(std::fs::write(PAGE, [before, &begin, results, END, after].concat())?)
+    Ok(std::fs::write(PAGE, format!("{before}{begin}\n\n{results}\n\n{END}{after}"))?)
 }
 
-/// Says when, where and how the results were measured.
-pub fn conditions(command: &str) -> String {
+/// Says when and where the results were measured.
+pub fn conditions() -> String {
     format!(
-        "\nMeasured on {} with {}, {}, and {} on the same machine: `{command}`.\n",
+        "Measured on {} with {}, {}, and {} on the same machine.",
         output_of("date", &["+%Y-%m-%d"]),
         processor(),
         output_of("rustc", &["--version"]).split(" (").next().unwrap_or_default(),
@@ -35,16 +36,6 @@ fn processor() -> String {
 fn output_of(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output().expect("the program is installed");
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
-
-/// Ignores `NAN`. Returns `NAN` if there are no other values.
-pub fn quantile(values: &[f64], part: f64) -> f64 {
-    let mut sorted: Vec<_> = values.iter().copied().filter(|value| !value.is_nan()).collect();
-    sorted.sort_by(f64::total_cmp);
-    let Some(last) = sorted.len().checked_sub(1) else { return f64::NAN };
-    let position = part * last as f64;
-    let (below, above) = (sorted[position.floor() as usize], sorted[position.ceil() as usize]);
-    below + (above - below) * position.fract()
 }
 
 /// Formats a value with about three digits, such as `1.23`, `12.3` or `123 k`.

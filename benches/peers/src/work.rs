@@ -1,139 +1,120 @@
-//! One measurement of one Rust library. The programs in `go/`, `node/` and `python/` do the same, with the same arguments
-//! (`LIBRARY WORK TASKS THREADS START SECONDS NODE...`) and the same JSON output.
+//! The process that uses a Rust library. `go/main.go` does the same with redsync.
+//!
+//! It gets an [`Order`] as an argument, warms up, and prints an empty line. Then it reads a line with the time at which to
+//! stop, works, and prints its [`Call`]s. All data is JSON, and all times are in microseconds.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use crate::library::Library;
+use crate::Result;
+use crate::library::{Fenced, Library, redlock, rslock};
+use crate::timer::Timer;
 
-const MIN_WARM_UP: Duration = Duration::from_millis(100);
+/// For each caller. They open the connections, and load the scripts.
+const WARM_UP_CALLS: usize = 10;
 
-/// What to do, as given on the command line.
-pub struct Order<'a> {
-    /// * `pairs`: each task acquires and releases its own lock.
-    /// * `contended`: all tasks want the same lock, through one client.
-    /// * `clients`: all tasks want the same lock, each through its own client.
-    /// * `handoff`: two clients pass one lock to each other.
-    /// * `held`: one client holds one lock.
-    pub work: &'a str,
-    pub tasks: usize,
-    /// When all processes start to measure, as Unix time in milliseconds. Every process warms up for at least
-    /// [`MIN_WARM_UP`], even if it is late.
-    pub start: u64,
-    pub seconds: f64,
-    /// `host:port` of each server.
-    pub nodes: &'a [&'a str],
+/// A library with its settings.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(tag = "library")]
+pub enum Peer {
+    Mutex,
+    Fenced,
+    Rslock { nodelay: bool, max_backoff: u64 },
+    Redsync { fail_fast: bool, max_backoff: u64 },
 }
 
-#[derive(Default, Serialize, Deserialize)]
-pub struct Outcome {
-    /// Locks that were released within the measured time.
-    pub count: u64,
-    /// Locks that were released from the start of the program to its end.
-    pub total: u64,
-    /// `pairs`: time to acquire and release. Otherwise: time to acquire, or from the release to the next acquisition.
-    /// Contains every request that was made within the measured time, even if it was granted later.
-    pub times_us: Vec<f64>,
+#[derive(Serialize, Deserialize)]
+pub struct Order {
+    pub peer: Peer,
+    pub nodes: Vec<String>,
+    pub callers: usize,
+    /// The lock that all processes want. Without it, each call has a new name.
+    pub shared_lock: Option<String>,
+    /// How long the shared lock is held.
+    pub hold: u64,
 }
 
-impl Outcome {
-    pub fn add(&mut self, other: Outcome) {
-        self.count += other.count;
-        self.total += other.total;
-        self.times_us.extend(other.times_us);
-    }
+/// An acquire and its release, in Unix time.
+#[derive(Serialize, Deserialize)]
+pub struct Call {
+    pub began: u64,
+    /// From the end of the acquire to the start of the release.
+    pub held: Option<[u64; 2]>,
+    pub ended: u64,
+    /// The library returned an error. A call that still waits at the end has not failed.
+    pub failed: bool,
 }
 
-pub async fn perform<L: Library>(order: &Order<'_>) -> Outcome {
-    let client_count = match order.work {
-        "clients" => order.tasks,
-        "handoff" => 2,
-        _ => 1,
-    };
-    let mut clients = Vec::new();
-    for _ in 0..client_count {
-        clients.push(L::connect(order.nodes).await);
-    }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set");
-    let start = Instant::now() + Duration::from_millis(order.start).saturating_sub(now).max(MIN_WARM_UP);
-    let end = start + Duration::from_secs_f64(order.seconds);
-    if order.work == "held" {
-        clients[0].hold(&clients[0].mutex("bench/one"), end).await;
-        return Outcome::default();
-    }
-    if order.work == "handoff" {
-        return hand_off(&clients, start, end).await;
-    }
-    let tasks: Vec<_> = (0..order.tasks)
-        .map(|task| {
-            let client = clients[task % client_count].clone();
-            let has_own_lock = order.work == "pairs";
-            let key = if has_own_lock { format!("bench/{task}") } else { "bench/one".to_owned() };
-            tokio::spawn(acquire_and_release(client, key, has_own_lock, start, end))
-        })
-        .collect();
-    let mut outcome = Outcome::default();
-    for task in tasks {
-        outcome.add(task.await.expect("the task does not panic"));
-    }
-    outcome
+pub fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set").as_micros() as u64
 }
 
-async fn acquire_and_release<L: Library>(
-    client: L,
-    key: String,
-    has_own_lock: bool,
-    start: Instant,
-    end: Instant,
-) -> Outcome {
-    let mutex = client.mutex(&key);
-    let mut outcome = Outcome::default();
-    let mut requested = Instant::now();
-    while requested < end {
-        let held = client.acquire(&mutex).await;
-        let acquired = Instant::now();
-        client.release(held).await;
-        let released = Instant::now();
-        outcome.total += 1;
-        if released >= start && released < end {
-            outcome.count += 1;
+#[tokio::main]
+pub async fn perform(order: &Order) -> Result<()> {
+    match order.peer {
+        Peer::Mutex => perform_with(redlock(&order.nodes).await?, order).await,
+        Peer::Fenced => perform_with(Fenced(redlock(&order.nodes).await?), order).await,
+        Peer::Rslock { nodelay, max_backoff } => {
+            perform_with(rslock(&order.nodes, nodelay, Duration::from_micros(max_backoff))?, order).await
         }
-        if requested >= start {
-            let done = if has_own_lock { released } else { acquired };
-            outcome.times_us.push(micros(done - requested));
-        }
-        requested = released;
+        Peer::Redsync { .. } => Err("redsync has its own program".into()),
     }
-    outcome
 }
 
-async fn hand_off<L: Library>(clients: &[L], start: Instant, end: Instant) -> Outcome {
-    let mut outcome = Outcome::default();
-    let mut held = clients[0].acquire(&clients[0].mutex("bench/one")).await;
-    while Instant::now() < end {
-        let next_client = clients[(outcome.total as usize + 1) % 2].clone();
-        let next = tokio::spawn(async move {
-            let held = next_client.acquire(&next_client.mutex("bench/one")).await;
-            (held, Instant::now())
-        });
-        // Long enough for the next client to start waiting. The pause varies, so that it is not in step with polling
-        // clients.
-        tokio::time::sleep(Duration::from_micros(4_000 + 137 * (outcome.total % 8))).await;
-        let released = Instant::now();
-        clients[outcome.total as usize % 2].release(held).await;
-        let (next_held, acquired) = next.await.expect("the task does not panic");
-        held = next_held;
-        outcome.total += 1;
-        if released >= start {
-            outcome.count += 1;
-            outcome.times_us.push(micros(acquired.saturating_duration_since(released)));
-        }
+async fn perform_with(client: impl Library, order: &Order) -> Result<()> {
+    let warm_up = |caller| use_free_locks(client.clone(), caller, |calls| calls < WARM_UP_CALLS);
+    (0..order.callers).map(warm_up).collect::<JoinSet<_>>().join_all().await;
+    println!();
+
+    let mut input = std::io::stdin().lines();
+    let end: u64 = input.next().ok_or("no time to stop")??.parse()?;
+    let mut callers = JoinSet::new();
+    for caller in 0..order.callers {
+        match order.shared_lock.clone() {
+            Some(name) => {
+                callers.spawn(compete(client.clone(), name, Duration::from_micros(order.hold), end))
+            }
+            None => callers.spawn(use_free_locks(client.clone(), caller, move |_| now() < end)),
+        };
     }
-    clients[outcome.total as usize % 2].release(held).await;
-    outcome
+    let calls: Vec<_> = callers.join_all().await.into_iter().flatten().collect();
+    println!("{}", serde_json::to_string(&calls)?);
+    Ok(())
 }
 
-fn micros(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e6
+async fn use_free_locks(client: impl Library, caller: usize, goes_on: impl Fn(usize) -> bool) -> Vec<Call> {
+    let process = std::process::id();
+    let mut calls = Vec::new();
+    while goes_on(calls.len()) {
+        let began = now();
+        let (held, failed) = match client.acquire(&format!("{process}/{caller}/{began}")).await {
+            Some(lock) => (Some([now(); 2]), !client.release(lock).await),
+            None => (None, true),
+        };
+        calls.push(Call { began, held, ended: now(), failed });
+    }
+    calls
+}
+
+async fn compete(client: impl Library, name: String, hold: Duration, end: u64) -> Vec<Call> {
+    let mut timer = Timer::new().expect("enough descriptors");
+    let mut calls = Vec::new();
+    while now() < end {
+        let began = now();
+        let left = Duration::from_micros(end.saturating_sub(began));
+        let (held, failed) = match timeout(left, client.acquire(&name)).await {
+            Ok(Some(lock)) => {
+                let acquired = now();
+                timer.sleep_until(Instant::now() + hold).await.expect("a valid timer");
+                (Some([acquired, now()]), !client.release(lock).await)
+            }
+            Ok(None) => (None, true),
+            Err(_still_waiting) => (None, false),
+        };
+        calls.push(Call { began, held, ended: now(), failed });
+    }
+    calls
 }

@@ -1,0 +1,83 @@
+//! Computes the figures of the tables from the recorded calls.
+
+use crate::page::short;
+use crate::work::Call;
+
+/// Five calls are then slower than the 99th percentile.
+const MIN_CALLS_FOR_PERCENTILE: usize = 500;
+
+/// One measurement of one peer.
+pub struct Turn {
+    pub calls: Vec<Call>,
+    pub callers: usize,
+    pub start: u64,
+    pub end: u64,
+}
+
+impl Turn {
+    /// Locks per second. Divides by the time of the calls, because a single one can outlast the turn.
+    pub fn rate(&self) -> f64 {
+        let locks = self.calls.iter().filter(|call| call.held.is_some() && !call.failed).count();
+        let micros: u64 = self.calls.iter().map(|call| call.ended - call.began).sum();
+        (locks * self.callers) as f64 * 1e6 / micros as f64
+    }
+
+    pub fn percent_in_use(&self) -> f64 {
+        let held: u64 = self.holds().map(|[from, until]| until.min(self.end).saturating_sub(from)).sum();
+        100.0 * held as f64 / (self.end - self.start) as f64
+    }
+
+    pub fn has_overlap(&self) -> bool {
+        let mut holds: Vec<_> = self.holds().collect();
+        holds.sort_unstable();
+        !holds.as_flattened().is_sorted()
+    }
+
+    fn holds(&self) -> impl Iterator<Item = [u64; 2]> {
+        self.calls.iter().filter_map(|call| call.held)
+    }
+}
+
+pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<_> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+pub fn median_rate(turns: &[Turn]) -> f64 {
+    median(turns.iter().map(Turn::rate))
+}
+
+/// In milliseconds. With too few calls, returns the maximum instead, and says so.
+pub fn percentile_99(turns: &[Turn]) -> String {
+    let mut times: Vec<_> = calls(turns).map(|call| call.ended - call.began).collect();
+    times.sort_unstable();
+    if times.len() < MIN_CALLS_FOR_PERCENTILE {
+        return format!("max {}", millis(*times.last().expect("a call")));
+    }
+    millis(times[(times.len() * 99).div_ceil(100) - 1])
+}
+
+/// In milliseconds. Says so if this wait had not ended with the turn.
+pub fn longest_wait(turns: &[Turn]) -> String {
+    let wait = |call: &Call| call.held.map_or(call.ended, |[from, _]| from) - call.began;
+    let longest = calls(turns).max_by_key(|call| wait(call)).expect("a call");
+    let prefix = if longest.held.is_some() { "" } else { "over " };
+    format!("{prefix}{}", millis(wait(longest)))
+}
+
+/// A remark for the end of a cell, if calls have failed.
+pub fn failures(turns: &[Turn]) -> String {
+    match calls(turns).filter(|call| call.failed).count() {
+        0 => String::new(),
+        count => format!(", {count} failed"),
+    }
+}
+
+fn calls(turns: &[Turn]) -> impl Iterator<Item = &Call> {
+    turns.iter().flat_map(|turn| &turn.calls)
+}
+
+fn millis(micros: u64) -> String {
+    short(micros as f64 / 1e3)
+}

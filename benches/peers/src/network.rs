@@ -1,0 +1,125 @@
+//! The servers, and the network between them and the clients.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use harness::blocking::Servers;
+
+use crate::Result;
+use crate::figures::median;
+use crate::proxy::{Link, Proxy};
+
+const MAX_SERVERS: usize = 5;
+const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(40);
+const PING_FOR: Duration = Duration::from_millis(150);
+
+/// The state of the last server. All others are healthy.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Health {
+    Healthy,
+    Distant,
+    Hung,
+    Down,
+}
+
+impl Health {
+    pub const ALL: [Health; 4] = [Health::Healthy, Health::Distant, Health::Hung, Health::Down];
+}
+
+#[derive(Clone, Copy)]
+pub struct Layout {
+    /// `None` is loopback, without proxies.
+    pub round_trip: Option<Duration>,
+    pub servers: usize,
+    pub health: Health,
+}
+
+impl Layout {
+    /// The first cells of a row.
+    pub fn cells(self) -> String {
+        let Some(round_trip) = self.round_trip else { return self.servers.to_string() };
+        let trouble = match self.health {
+            Health::Healthy => "",
+            Health::Distant => ", one distant",
+            Health::Hung => ", one hung",
+            Health::Down => ", one down",
+        };
+        format!("{} ms | {}{trouble}", round_trip.as_secs_f64() * 1e3, self.servers)
+    }
+}
+
+pub struct Network {
+    servers: Servers,
+    proxies: Vec<Proxy>,
+    /// What a proxy and its server add to a round trip, beyond the delays.
+    overhead: Duration,
+}
+
+impl Network {
+    pub fn start() -> Result<Self> {
+        let servers = Servers::start(MAX_SERVERS);
+        let mut proxies = Vec::new();
+        for address in &servers.addresses {
+            proxies.push(Proxy::before(address.parse()?)?);
+        }
+        Ok(Network { servers, proxies, overhead: Duration::ZERO })
+    }
+
+    /// Shortens the delays, so that the median `PING` to one server takes the round trip of the layout.
+    pub async fn calibrate(&mut self, layout: Layout) -> Result<()> {
+        let Some(round_trip) = layout.round_trip else { return Ok(()) };
+        self.overhead = Duration::ZERO;
+        let seconds = self.ping(Layout { servers: 1, ..layout }).await?;
+        self.overhead = Duration::from_secs_f64(median(seconds)).saturating_sub(round_trip);
+        Ok(())
+    }
+
+    /// Makes all servers healthy, and returns the addresses for a client.
+    pub async fn heal(&mut self, layout: Layout) -> Result<Vec<String>> {
+        let Some(round_trip) = layout.round_trip else {
+            return Ok(self.servers.addresses[..layout.servers].to_vec());
+        };
+        let mut addresses = Vec::new();
+        for proxy in &mut self.proxies[..layout.servers] {
+            proxy.set(Link::Delayed(round_trip.saturating_sub(self.overhead) / 2)).await?;
+            addresses.push(proxy.address.to_string());
+        }
+        Ok(addresses)
+    }
+
+    pub async fn begin_trouble(&mut self, layout: Layout) -> Result<()> {
+        let link = match layout.health {
+            Health::Healthy => return Ok(()),
+            Health::Distant => Link::Delayed(DISTANT_ROUND_TRIP / 2),
+            Health::Hung => Link::Hung,
+            Health::Down => Link::Down,
+        };
+        Ok(self.proxies[layout.servers - 1].set(link).await?)
+    }
+
+    /// Measures round trips to a healthy quorum, in seconds.
+    pub async fn ping(&mut self, layout: Layout) -> Result<Vec<f64>> {
+        self.heal(layout).await?;
+        let quorum: Vec<_> =
+            self.proxies[..layout.servers / 2 + 1].iter().map(|proxy| proxy.address).collect();
+        Ok(tokio::task::spawn_blocking(move || ping(&quorum)).await??)
+    }
+}
+
+fn ping(addresses: &[SocketAddr]) -> io::Result<Vec<f64>> {
+    let mut streams = addresses.iter().map(TcpStream::connect).collect::<io::Result<Vec<_>>>()?;
+    let mut seconds = Vec::new();
+    let end = Instant::now() + PING_FOR;
+    while Instant::now() < end {
+        let sent = Instant::now();
+        for stream in &mut streams {
+            stream.write_all(b"PING\r\n")?;
+        }
+        for stream in &mut streams {
+            stream.read_exact(&mut [0; "+PONG\r\n".len()])?;
+        }
+        seconds.push(sent.elapsed().as_secs_f64());
+    }
+    Ok(seconds)
+}
