@@ -12,7 +12,10 @@ use crate::proxy::{Link, Proxy};
 
 const MAX_SERVERS: usize = 5;
 const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(40);
-const PING_FOR: Duration = Duration::from_millis(150);
+const PING_FOR: Duration = Duration::from_millis(100);
+
+/// One step is not enough, because the overhead depends on the delay.
+const CALIBRATION_STEPS: usize = 4;
 
 /// The state of the last server. All others are healthy.
 #[derive(Clone, Copy, PartialEq)]
@@ -70,8 +73,10 @@ impl Network {
     pub async fn calibrate(&mut self, layout: Layout) -> Result<()> {
         let Some(round_trip) = layout.round_trip else { return Ok(()) };
         self.overhead = Duration::ZERO;
-        let seconds = self.ping(Layout { servers: 1, ..layout }).await?;
-        self.overhead = Duration::from_secs_f64(median(seconds)).saturating_sub(round_trip);
+        for _ in 0..CALIBRATION_STEPS {
+            let seconds = median(self.ping(Layout { servers: 1, ..layout }).await?);
+            self.overhead = (self.overhead + Duration::from_secs_f64(seconds)).saturating_sub(round_trip);
+        }
         Ok(())
     }
 
