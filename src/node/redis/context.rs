@@ -9,6 +9,7 @@ use super::address::target::Target;
 use super::messages::{Notifications, Watched};
 use super::owners::ServerOwners;
 use super::timeouts::Timeouts;
+use super::transport::linger::Lingering;
 use crate::protocol::restart_check::Voters;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::NodeIndex;
@@ -30,6 +31,7 @@ pub(super) struct AllNodes {
     pub(super) owners: ServerOwners,
     /// One for each node. `None` while it is disconnected.
     pub(super) connections: Box<[Mutex<Option<Activity>>]>,
+    pub(super) lingering: Lingering,
     /// Whether fenced locks are allowed on a server that may evict them.
     pub(super) allows_eviction: bool,
     /// The client acquires no locks, so it must not store a number of votes.

@@ -6,7 +6,7 @@ use harness::Cluster;
 use redlock_quorum::AnyLock;
 use tokio::runtime::Runtime;
 
-use crate::common::{acquired, ms, secs};
+use crate::common::{acquired, all_vote, ms, new_runtime, secs};
 
 #[test]
 fn blocking_drops_wait_once_for_each_hang_of_a_quorum() {
@@ -102,4 +102,24 @@ async fn shutdown_outlasts_a_pause_of_writes() {
     drop(guard);
     redlock.shutdown(secs(10)).await;
     assert_eq!(cluster.servers[0].keys().await, [""; 0]);
+}
+
+/// As at the end of `main`, the client is dropped first. The runtime then ends the nodes one after the other.
+#[test]
+fn exit_waits_once_for_several_hung_servers() {
+    let servers = Runtime::new().expect("a runtime");
+    let mut cluster = servers.block_on(Cluster::start(5));
+    let runtime = new_runtime();
+    let redlock = runtime.block_on(cluster.redlock());
+    runtime.block_on(all_vote(&redlock));
+    for server in &mut cluster.servers {
+        server.stop();
+    }
+    // Its questions stay unanswered. Unlike a release, they do not keep the client alive.
+    runtime.block_on(async move {
+        redlock.shutdown(ms(0)).await;
+    });
+    let start = Instant::now();
+    drop(runtime);
+    assert!(start.elapsed() < secs(6), "{:?}", start.elapsed());
 }

@@ -14,7 +14,7 @@
 pub(super) mod connection;
 mod dial;
 pub(super) mod handshake;
-mod linger;
+pub(super) mod linger;
 pub(super) mod link;
 pub(super) mod login;
 pub(super) mod questions;
