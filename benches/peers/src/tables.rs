@@ -46,7 +46,7 @@ impl Table {
     pub fn header(self) -> &'static str {
         match self {
             Table::Network => {
-                "| round trip | servers | callers | limit | we reach | redlock-quorum | rslock | redsync |\n\
+                "| round trip | servers | callers | limit | our share of it | redlock-quorum | rslock | redsync |\n\
                  |--:|---|--:|--:|--:|--:|--:|--:|"
             }
             Table::Contention => {
