@@ -30,7 +30,7 @@ use super::wire::Value;
 /// The value of a lock key that readers hold. All versions show it as the holder `readers`. No attempt has this `LeaseId`.
 pub const READERS: &[u8] = b"00000000000000000000000000000000:readers";
 
-/// The holder in [`READERS`].
+/// The holder in `READERS`.
 pub const READERS_AS_HOLDER: &str = "readers";
 
 /// The metadata of a gate that a writer has.
