@@ -92,7 +92,7 @@ async fn disturb(condition: Condition, server: &mut Server, proxy: &Proxy) {
     match condition {
         Condition::Stalls(length, times) => {
             for _ in 0..times {
-                server.stop();
+                server.pause();
                 sleep(length).await;
                 server.cont();
                 sleep(ms(250)).await;

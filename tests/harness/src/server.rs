@@ -178,7 +178,7 @@ impl Server {
     }
 
     /// Pauses the process (`SIGSTOP`). Connections stay open, but the server reads nothing until [`cont`](Self::cont).
-    pub fn stop(&mut self) {
+    pub fn pause(&mut self) {
         self.condition = match std::mem::replace(&mut self.condition, Condition::Dead) {
             Condition::Running(process) => {
                 process.stop();

@@ -162,7 +162,7 @@ impl Deployment {
         match &mut fault.kind {
             Kind::Killed => server.kill(),
             Kind::PowerLost { log } => *log = server.log_length(),
-            Kind::Stopped => server.stop(),
+            Kind::Stopped => server.pause(),
             Kind::Paused => server.pause_writes(length).await,
             Kind::Hung => drop(server.hang(length)),
             Kind::Disconnected => server.kill_clients().await,

@@ -17,8 +17,8 @@ fn blocking_drops_wait_once_for_each_hang_of_a_quorum() {
     let acquire = |number: usize| redlock.mutex(number.to_string()).acquire().expect("free");
     let mut guards: Vec<_> = (0..10).map(acquire).collect();
     let last = guards.pop();
-    cluster.servers[0].stop();
-    cluster.servers[1].stop();
+    cluster.servers[0].pause();
+    cluster.servers[1].pause();
     drop(guards.pop());
     let start = Instant::now();
     drop(guards);
@@ -41,7 +41,7 @@ fn blocking_leaderships_wait_once_for_a_hung_server() {
     let elections: Vec<_> = (0..50).map(|number| redlock.election(number.to_string())).collect();
     let mut leaderships: Vec<_> =
         elections.iter().map(|election| election.campaign().expect("elected")).collect();
-    cluster.servers[0].stop();
+    cluster.servers[0].pause();
     drop(leaderships.pop());
     let start = Instant::now();
     drop(leaderships);
@@ -61,7 +61,7 @@ fn drops_with_an_own_thread_wait_once_for_a_hung_server() {
     let redlock = servers.block_on(cluster.builder().own_thread(true).connect()).expect("reachable");
     let acquire = |number: usize| servers.block_on(acquired(redlock.mutex(number.to_string())));
     let guards: Vec<_> = (0..50).map(acquire).collect();
-    cluster.servers[0].stop();
+    cluster.servers[0].pause();
     let start = Instant::now();
     drop(guards);
     assert!(start.elapsed() < secs(5), "{:?}", start.elapsed());
@@ -113,7 +113,7 @@ fn exit_waits_once_for_several_hung_servers() {
     let redlock = runtime.block_on(cluster.redlock());
     runtime.block_on(all_vote(&redlock));
     for server in &mut cluster.servers {
-        server.stop();
+        server.pause();
     }
     // Its questions stay unanswered. Unlike a release, they do not keep the client alive.
     runtime.block_on(async move {

@@ -97,7 +97,7 @@ async fn failed_call_is_rolled_back_before_the_program_ends() {
             Process::run(command.env(ADDRESS, server.address()).stdin(Stdio::piped()).stdout(Stdio::piped()));
         let mut lines = BufReader::new(child.take_stdout()).lines();
         assert!(lines.any(|line| line.expect("a string") == "connected"));
-        server.stop();
+        server.pause();
         child.close_input();
         until("the program ends", async || child.has_ended()).await;
         assert!(child.exit().is_some_and(|status| status.success()), "the call must time out");

@@ -120,7 +120,7 @@ fn guards_of_a_stalled_server_do_not_block_the_exit() {
     let (mut cluster, builder) = runtime.block_on(unix_socket());
     let redlock = runtime.block_on(builder.connect()).expect("reachable");
     let guards = acquire(&runtime, &redlock, MANY);
-    cluster.servers[0].stop();
+    cluster.servers[0].pause();
     let start = Instant::now();
     drop((runtime, guards, redlock));
     assert!(start.elapsed() < PROMPT, "{:?}", start.elapsed());
@@ -133,7 +133,7 @@ fn assert_exit_outlasts_a_stall(start: impl Future<Output = (Cluster, RedlockBui
     let (mut cluster, builder) = servers.block_on(start);
     let redlock = runtime.block_on(builder.connect()).expect("reachable");
     let guards = acquire(&runtime, &redlock, 100);
-    cluster.servers[0].stop();
+    cluster.servers[0].pause();
     let exit = std::thread::spawn(move || drop((runtime, guards, redlock)));
     std::thread::sleep(STALL);
     cluster.servers[0].cont();
@@ -175,7 +175,7 @@ fn exit_during_failover(finish: impl AsyncFnOnce(&Cluster, &mut Server)) {
     servers.block_on(replica.follow(master));
     let is_online = async || master.info("replication", "slave0").await.contains("state=online");
     servers.block_on(until("the replica is online", is_online));
-    replica.stop();
+    replica.pause();
     let redlock = runtime.block_on(builder.connect()).expect("reachable");
     let guards = acquire(&runtime, &redlock, 1);
     servers.block_on(async {

@@ -53,7 +53,7 @@ async fn status_and_waiter_name_servers_that_cannot_elect() {
 #[tokio::test]
 async fn command_that_cannot_connect_says_so_before_it_gives_up() {
     let mut cluster = Cluster::start(1).await;
-    cluster.servers[0].stop();
+    cluster.servers[0].pause();
     let said = first_message(&cluster, "").await;
     assert!(said.contains("still connecting: too few") || said.contains("tries again"), "{said}");
     cluster.servers[0].kill();

@@ -113,7 +113,7 @@ impl Fault {
     pub(crate) fn strikes(self, servers: &mut [Server]) {
         servers.iter_mut().for_each(|server| match self {
             Fault::Refused => server.kill(),
-            Fault::Silent => server.stop(),
+            Fault::Silent => server.pause(),
         });
     }
 

@@ -348,7 +348,7 @@ async fn leader_survives_a_failed_minority_but_not_a_majority() {
     let other = connected(cluster.builder()).await;
     let leadership = elected(&candidate(&redlock, "a")).await;
     cluster.servers[0].kill();
-    cluster.servers[1].stop();
+    cluster.servers[1].pause();
     let begin = Moment::now();
     while Moment::now().since(begin) < LEASE * 5 / 4 {
         assert!(leadership.is_leader(), "after {:?}", Moment::now().since(begin));

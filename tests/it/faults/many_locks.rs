@@ -87,7 +87,7 @@ async fn stopped_majority_reports_a_thousand_lost_locks() {
     let (ours, theirs) = (client(&cluster).await, client(&cluster).await);
     all_vote(&ours).await;
     let guards = a_thousand(&ours).await;
-    cluster.servers[..2].iter_mut().for_each(Server::stop);
+    cluster.servers[..2].iter_mut().for_each(Server::pause);
     // The answers that were already sent arrive now.
     sleep(TTL / 10).await;
     assert_all_held(&guards, "before the end of the validity");

@@ -17,7 +17,7 @@ const KEY: &str = "redlock:job";
 async fn paused_node_keeps_none_of_a_hundred_released_locks() {
     let mut cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
-    cluster.servers[2].stop();
+    cluster.servers[2].pause();
     acquire_and_release(&redlock, 100).await;
     cluster.servers[2].cont();
     cluster.assert_nothing_left().await;
@@ -29,7 +29,7 @@ async fn paused_node_keeps_none_of_a_hundred_released_locks() {
 async fn node_paused_past_the_timeout_keeps_no_released_locks() {
     let mut cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
-    cluster.servers[2].stop();
+    cluster.servers[2].pause();
     acquire_and_release(&redlock, 50).await;
     let guard = acquired(redlock.mutex("job")).await;
     until("the end of the silent connection", async || is_cut_off(&guard, 2).await).await;
@@ -68,7 +68,7 @@ async fn release_without_a_connection_is_sent_after_reconnecting() {
     let redlock = cluster.redlock().await;
     let guard = acquired(redlock.mutex("job").ttl(LONG_TTL)).await;
     until("all keys are set", async || cluster.ours().await.len() == 3).await;
-    cluster.servers[2].stop();
+    cluster.servers[2].pause();
     until("the end of the silent connection", async || is_cut_off(&guard, 2).await).await;
     released(guard).await.expect("the lock was held");
     cluster.servers[2].cont();
@@ -89,7 +89,7 @@ async fn pending_releases_are_sent_after_the_client_is_dropped() {
     let guard = acquired(redlock.mutex("job").ttl(LONG_TTL)).await;
     until_all_have_answered(&guard).await;
     cluster.servers[0].type_in::<()>("SAVE").await;
-    cluster.servers[0].stop();
+    cluster.servers[0].pause();
     released(guard).await.expect("the lock was held");
     drop(redlock);
     // The node was paused and has not read the release, so it restarts with the key.

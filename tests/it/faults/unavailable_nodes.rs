@@ -82,7 +82,7 @@ async fn lock_survives_changing_failures_of_a_minority(backend: Backend) {
 async fn single_node_after_a_pause_answers_all_calls() {
     let mut cluster = Cluster::start(1).await;
     let redlock = cluster.redlock().await;
-    cluster.servers[0].stop();
+    cluster.servers[0].pause();
     let mutexes: Vec<Mutex> = (0..100).map(|number| redlock.mutex(format!("at-once-{number}"))).collect();
     let acquiring: Vec<_> = mutexes.into_iter().map(|mutex| tokio::spawn(acquired(mutex))).collect();
     tokio::time::sleep(Duration::from_millis(20)).await;

@@ -209,8 +209,8 @@ impl Scene {
             State::ForeignOnAMajority => self.cluster.take(majority, KEY).await,
             State::MinorityKilled => self.cluster.servers[minority].iter_mut().for_each(|it| it.kill()),
             State::MajorityKilled => self.cluster.servers[majority].iter_mut().for_each(|it| it.kill()),
-            State::MinorityStopped => self.cluster.servers[minority].iter_mut().for_each(|it| it.stop()),
-            State::MajorityStopped => self.cluster.servers[majority].iter_mut().for_each(|it| it.stop()),
+            State::MinorityStopped => self.cluster.servers[minority].iter_mut().for_each(|it| it.pause()),
+            State::MajorityStopped => self.cluster.servers[majority].iter_mut().for_each(|it| it.pause()),
             State::ReleasedByForce => {
                 promptly(mine.mutex("job").force_release()).await.expect("all nodes answer");
                 until("the end of the keys", async || self.cluster.keys().await.is_empty()).await;

@@ -257,7 +257,7 @@ async fn stall_of_two_seconds_does_not_fail_the_list() {
     server.set("redlock:a", "value").await;
     let builder = Redlock::builder().nodes(server.address()).restart_protection(RestartProtection::Off);
     let redlock = promptly(builder.connect()).await.expect("the server runs");
-    server.stop();
+    server.pause();
     let stall = async {
         tokio::time::sleep(Duration::from_secs(2)).await;
         server.cont();

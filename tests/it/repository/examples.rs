@@ -88,7 +88,7 @@ impl Replica {
 async fn leader_steps_down_on_sigterm_and_the_follower_takes_over() {
     let mut cluster = Cluster::start(3).await;
     promptly(cluster.redlock().await.bootstrap()).await.expect("all nodes run");
-    cluster.servers.iter_mut().for_each(|server| server.stop());
+    cluster.servers.iter_mut().for_each(|server| server.pause());
     let mut first = Replica::start(&cluster).await;
     first.responds("/ready", "503 Service").await;
     cluster.servers.iter_mut().for_each(|server| server.cont());

@@ -97,7 +97,7 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             let stalls = servers.iter_mut().zip(0..).map(async |(server, number)| {
                 sleep(Duration::from_millis(500) * number).await;
                 loop {
-                    server.stop();
+                    server.pause();
                     sleep(Duration::from_millis(1_200)).await;
                     server.cont();
                     sleep(Duration::from_millis(250)).await;

@@ -6,13 +6,13 @@
 //! a [`Step::Pass`] between two other steps.
 
 mod client;
+mod fencing;
 mod fold;
 mod job;
 mod network;
 mod offers;
 mod server;
 mod step;
-mod strict;
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -92,7 +92,7 @@ impl World {
         match step {
             Step::Pass(span) => self.now = self.after(span),
             Step::Begin { client, wish } => self.begin(client, wish),
-            Step::NotifyNext { client } => {
+            Step::Tick { client } => {
                 self.tell(client, &Event::Tick);
                 self.see_to_what_is_due(client);
                 self.continue_job(client);
@@ -107,7 +107,7 @@ impl World {
             Step::Release { client } => self.tell(client, &Event::Release),
             Step::HandOff { client } => self.hand_off(client),
             Step::Abandon { client } => self.tell(client, &Event::Abandon),
-            Step::SimulatedClock { client, node } => self.dial(client, node),
+            Step::Connect { client, node } => self.dial(client, node),
             Step::Break { client, node } => {
                 self.breaks += u32::from(!self.is_stranded(client, node));
                 self.break_link(client, node);

@@ -150,7 +150,7 @@ impl Stage {
                 vec![Event::Extend { ticket: Ticket(self.tickets), ttl: Ttl::from_duration(length(ttl)) }]
             }
             ["reconnected"] => vec![Event::InspectAgain],
-            ["restarted"] => vec![Event::Reconnected],
+            ["restarted"] => vec![Event::RestoreKeys],
             [ref nodes @ .., "notify" | "notifies"] => {
                 nodes.iter().map(|node| Event::Notified { node: number_of(node) }).collect()
             }

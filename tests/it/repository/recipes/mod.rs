@@ -403,7 +403,7 @@ mod quick_answer {
         let mut server = Server::start().await;
         let node = redlock_quorum::NodeConfig::new(server.address()).username("locks").password("secret");
         let builder = over([node]).max_ttl(20 * PROMPT).ttl(20 * PROMPT);
-        server.stop();
+        server.pause();
         let redlock = connect(builder.node_timeout(2 * PROMPT).connect_timeout(2 * PROMPT)).expect("lazy");
         let result = promptly(handle(&redlock, must_not_run())).await;
         assert!(matches!(result, Err(RunError::Acquire(AcquireError::NoQuorum(_)))), "{result:?}");

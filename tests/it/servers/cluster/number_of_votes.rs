@@ -45,7 +45,7 @@ async fn new_client_without_the_key_starts_from_two_copies() {
     }
     cluster.replicas[0].kill();
     // First the master is silent, then it refuses connections.
-    for fail in [Server::stop, Server::kill] {
+    for fail in [Server::pause, Server::kill] {
         fail(&mut cluster.masters[0]);
         busy.add(&connect(&address).await);
         busy.progress().await;

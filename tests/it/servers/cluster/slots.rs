@@ -134,7 +134,7 @@ async fn moved_vote_counts_once(moved: &str, from: usize, to: usize) {
     assert!(guard.is_valid(), "{:#}", guard.last_report());
     drop(guard);
 
-    cluster.masters[2].stop();
+    cluster.masters[2].pause();
     let plain = holder.mutex("job").acquire_timeout(SHORT_WAIT).acquire().await.map(drop);
     let fenced = holder.fenced_mutex("job").acquire_timeout(SHORT_WAIT).acquire().await.map(drop);
     for error in [plain, fenced].map(|result| result.expect_err("one server is no majority")) {

@@ -181,11 +181,11 @@ impl NamelessHash for Client {
             links,
             voters,
             reconnects,
-            strict,
+            fencing,
             quirk,
         } = self;
         (dial, life, begun, wish.is_some(), ending.len(), others_wait_until).hash(&mut all);
-        strict.iter().for_each(|strict| strict.hash_by_node(&mut all, &mut each));
+        fencing.iter().for_each(|fencing| fencing.hash_by_node(&mut all, &mut each));
         for wish in wish.iter().chain(ending) {
             // Worlds with jobs are not folded.
             let Wish {

@@ -61,7 +61,7 @@ impl World {
             Some(wish) => {
                 let phase = wish.claim.phase();
                 if now >= self.wakes_at(&wish.claim) {
-                    offer(weather.wake, Step::NotifyNext { client: index });
+                    offer(weather.wake, Step::Tick { client: index });
                 }
                 if !wish.won {
                     offer(weather.abandon, Step::Abandon { client: index });
@@ -89,14 +89,14 @@ impl World {
         let ends = client.ending.iter().any(|wish| now >= wish.claim.wake_at());
         let is_awake = client.wish.as_ref().is_some_and(|wish| now >= self.wakes_at(&wish.claim));
         if client.wish.is_none() && ends || !is_awake && now >= client.is_due_at() {
-            offer(weather.wake, Step::NotifyNext { client: index });
+            offer(weather.wake, Step::Tick { client: index });
         }
         for (node, link) in client.links.iter().enumerate() {
             match link.state {
                 // This connection has no further effect.
                 _ if self.is_over_between(index, node) => {}
                 LinkState::Down if self.server(node).up => {
-                    offer(weather.dial, Step::SimulatedClock { client: index, node });
+                    offer(weather.dial, Step::Connect { client: index, node });
                 }
                 LinkState::Down => {}
                 LinkState::Dialling(_) | LinkState::Up(_) => {

@@ -25,7 +25,7 @@ pub enum Step {
         wish: usize,
     },
     /// The client wakes its claim, at the time that the claim asked for, or later.
-    NotifyNext {
+    Tick {
         /// The client.
         client: ClientIndex,
     },
@@ -65,7 +65,7 @@ pub enum Step {
         client: ClientIndex,
     },
     /// A client opens a connection.
-    SimulatedClock {
+    Connect {
         /// The client.
         client: ClientIndex,
         /// The node.
@@ -174,7 +174,7 @@ impl fmt::Display for Step {
                 write!(f, "{:?} pass", Duration::from_micros((*micros).into()))
             }
             Step::Begin { client, .. } => write!(f, "c{} wants the lock", client + 1),
-            Step::NotifyNext { client } => write!(f, "c{} is woken", client + 1),
+            Step::Tick { client } => write!(f, "c{} is woken", client + 1),
             Step::Take { client } => write!(f, "c{} takes the lock in hand", client + 1),
             Step::EndJob { client } => write!(f, "the job of c{} ends", client + 1),
             Step::Extend { client } => write!(f, "c{} extends by hand", client + 1),
@@ -182,7 +182,7 @@ impl fmt::Display for Step {
             Step::Release { client } => write!(f, "c{} releases", client + 1),
             Step::HandOff { client } => write!(f, "c{} hands off to another caller of its own", client + 1),
             Step::Abandon { client } => write!(f, "c{} gives up wanting", client + 1),
-            Step::SimulatedClock { client, node } => write!(f, "c{} connects to n{}", client + 1, node + 1),
+            Step::Connect { client, node } => write!(f, "c{} connects to n{}", client + 1, node + 1),
             Step::Break { client, node } => {
                 write!(f, "c{} loses its connection to n{}", client + 1, node + 1)
             }

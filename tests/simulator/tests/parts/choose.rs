@@ -4,8 +4,7 @@ use simulator::choose::{Chooser, Offer, Replay, Seeded};
 use simulator::world::Step;
 
 fn offers(weights: &[u32]) -> Vec<Offer> {
-    let offer =
-        |(client, weight): (usize, &u32)| Offer { weight: *weight, step: Step::NotifyNext { client } };
+    let offer = |(client, weight): (usize, &u32)| Offer { weight: *weight, step: Step::Tick { client } };
     weights.iter().enumerate().map(offer).collect()
 }
 
@@ -27,7 +26,7 @@ fn seeded_choices_follow_the_weights() {
 #[test]
 fn replay_skips_impossible_steps() {
     let [first, _, third] = offers(&[1, 1, 1])[..] else { panic!() };
-    let mut replay = Replay::new([third.step, Step::NotifyNext { client: 9 }, first.step]);
+    let mut replay = Replay::new([third.step, Step::Tick { client: 9 }, first.step]);
     let offers = offers(&[1, 1, 1]);
     assert_eq!(
         [replay.choose(&offers), replay.choose(&offers), replay.choose(&offers)],

@@ -20,7 +20,7 @@ use crate::scope::{Scope, Sort};
 pub(super) const MARKER_ROUND: u32 = u32::MAX;
 
 #[derive(Clone, Hash)]
-pub(super) struct Strict {
+pub(super) struct Fencing {
     shared_config: SharedConfig,
     proposer: Proposer,
     marker_recovery: MarkerRecovery,
@@ -33,7 +33,7 @@ pub(super) struct Strict {
     early_seeds: Vec<Option<FencingToken>>,
 }
 
-impl Strict {
+impl Fencing {
     pub(super) fn new(scope: &Scope, client: ClientIndex) -> Option<Self> {
         let Sort::Fenced { wall_clocks, .. } = &scope.sort else { return None };
         let (config, shared_config) = (scope.config_of(client, 0), scope.shared_config(client));
@@ -45,7 +45,7 @@ impl Strict {
             // seems wrong, it must reach all.
             marker_recovery.expect_at_most(FencingToken::NONE);
         }
-        Some(Strict {
+        Some(Fencing {
             shared_config,
             proposer: Proposer::new(wall_clocks[client]),
             marker_recovery,
@@ -58,7 +58,7 @@ impl Strict {
     /// Hashes the state without the names of clients and nodes, like
     /// [`Claim::hash_by_node`](crate::protocol::claim::Claim::hash_by_node).
     pub(super) fn hash_by_node<H: Hasher>(&self, all: &mut H, each: &mut [H]) {
-        let Strict { shared_config, proposer, marker_recovery, by_wall_clock, hurry, early_seeds } = self;
+        let Fencing { shared_config, proposer, marker_recovery, by_wall_clock, hurry, early_seeds } = self;
         (shared_config, proposer, by_wall_clock, hurry).hash(all);
         marker_recovery.hash_by_node(all, each);
         early_seeds.iter().zip(each).for_each(|(seed, node)| seed.hash(node));
@@ -79,9 +79,9 @@ impl Strict {
 impl Client {
     /// When the client has to do something about a node that cannot vote.
     pub(super) fn marker_check_at(&self) -> Instant {
-        self.strict.as_ref().map_or(Instant::NEVER, |strict| match strict.marker_recovery.wake_at() {
+        self.fencing.as_ref().map_or(Instant::NEVER, |fencing| match fencing.marker_recovery.wake_at() {
             Instant::NEVER => Instant::NEVER,
-            due => due - strict.hurry,
+            due => due - fencing.hurry,
         })
     }
 }
@@ -106,11 +106,11 @@ impl World {
         let now = self.local(client);
         let mut actions = Vec::new();
         let new_from = self.clients[client].voters.new_namespaces_from();
-        let Some(strict) = self.clients[client].strict.as_mut() else { return };
-        strict.marker_recovery.allow_new_from(new_from);
-        act(&mut strict.marker_recovery, now, &mut actions);
+        let Some(fencing) = self.clients[client].fencing.as_mut() else { return };
+        fencing.marker_recovery.allow_new_from(new_from);
+        act(&mut fencing.marker_recovery, now, &mut actions);
         if self.scope.mutant == Some(Mutant::NewNamespaceAskedOnce) {
-            strict.marker_recovery.ask_only_once(&mut actions);
+            fencing.marker_recovery.ask_only_once(&mut actions);
         }
         for action in actions {
             let Action::Send { node: place, round, mut command } = action else { continue };
@@ -125,7 +125,7 @@ impl World {
 
     /// Processes the timeouts of the [`MarkerRecovery`].
     pub(super) fn see_to_what_is_due(&mut self, client: ClientIndex) {
-        let Some(hurry) = self.clients[client].strict.as_ref().map(|strict| strict.hurry) else { return };
+        let Some(hurry) = self.clients[client].fencing.as_ref().map(|fencing| fencing.hurry) else { return };
         self.run_marker_recovery(client, |marker_recovery, now, out| {
             marker_recovery.handle_timeouts(now + hurry, out);
         });
@@ -133,8 +133,8 @@ impl World {
 
     pub(super) fn handle_marker_event(&mut self, client: ClientIndex, event: &Event) {
         let Event::Answer { round, node, answer } = event else { return };
-        if let (Answer::CanVote(_), Some(strict)) = (&answer.reply, self.clients[client].strict.as_mut()) {
-            strict.early_seeds[*node] = None;
+        if let (Answer::CanVote(_), Some(fencing)) = (&answer.reply, self.clients[client].fencing.as_mut()) {
+            fencing.early_seeds[*node] = None;
         }
         let mut reply = answer.reply.clone();
         if let (Some(mutant), Answer::CannotVote(report)) = (self.scope.mutant, &mut reply) {
@@ -161,8 +161,8 @@ impl World {
             return answer;
         }
         self.run_marker_recovery(client, |marker_recovery, _, out| marker_recovery.notice(node, out));
-        let strict = self.clients[client].strict.as_ref();
-        let votes_from = strict.map_or(Instant::NEVER, |strict| strict.marker_recovery.votes_from(node));
+        let fencing = self.clients[client].fencing.as_ref();
+        let votes_from = fencing.map_or(Instant::NEVER, |fencing| fencing.marker_recovery.votes_from(node));
         NodeAnswer { votes_from: Some(votes_from), ..answer }
     }
 
@@ -171,9 +171,9 @@ impl World {
         if self.clients[client].life == Life::Dead {
             return;
         }
-        if let Some(strict) = self.clients[client].strict.as_mut() {
-            strict.by_wall_clock = true;
-            strict.marker_recovery.after_data_loss(FencingAfterDataLoss::TrustTheClock);
+        if let Some(fencing) = self.clients[client].fencing.as_mut() {
+            fencing.by_wall_clock = true;
+            fencing.marker_recovery.after_data_loss(FencingAfterDataLoss::TrustTheClock);
         }
         for node in 0..self.servers.len() {
             self.ask_for_marker(client, node);
@@ -205,16 +205,16 @@ impl World {
         if self.scope.mutant == Some(Mutant::SeededBeforeTheWait) {
             self.seed_early(client, node);
         }
-        let (Command::AllowVoting { nonce, next_nonce, floor, .. }, Some(strict)) =
-            (command, &self.clients[client].strict)
+        let (Command::AllowVoting { nonce, next_nonce, floor, .. }, Some(fencing)) =
+            (command, &self.clients[client].fencing)
         else {
             return;
         };
         match self.scope.mutant {
             Some(Mutant::ForgottenNonceComesBack) => *next_nonce = *nonce,
-            _ if strict.by_wall_clock => {}
+            _ if fencing.by_wall_clock => {}
             Some(Mutant::VotesWithoutLargestToken) => *floor = FencingToken::NONE,
-            Some(Mutant::SeededBeforeTheWait) => *floor = strict.early_seeds[node].unwrap_or(*floor),
+            Some(Mutant::SeededBeforeTheWait) => *floor = fencing.early_seeds[node].unwrap_or(*floor),
             _ => {}
         }
     }
@@ -225,8 +225,8 @@ impl World {
         let others: Vec<_> = others.filter(|other| self.is_up(*other)).collect();
         let seeds = others.into_iter().map(|other| self.servers[other].store.high_water(&World::key()));
         let seed = seeds.fold(FencingToken::NONE, FencingToken::max);
-        if let Some(strict) = self.clients[client].strict.as_mut() {
-            strict.early_seeds[node].get_or_insert(seed);
+        if let Some(fencing) = self.clients[client].fencing.as_mut() {
+            fencing.early_seeds[node].get_or_insert(seed);
         }
     }
 }
