@@ -139,6 +139,46 @@ fn panic_assertion_and_unfinished_program_fail_only_if_strict() {
     });
 }
 
+fn waits_for_a_worker_that_gives_up(simulation: &mut Simulation) {
+    let is_done = Rc::new(Cell::new(false));
+    let flag = is_done.clone();
+    simulation.start(["a"], async move |process| flag.set(locked_work(&process).await.is_ok()));
+    while !is_done.get() {
+        simulation.run_for(secs(1));
+    }
+}
+
+#[test]
+fn endless_loop_of_run_for_counts_as_unfinished() {
+    only(Outages::Lenient).run(waits_for_a_worker_that_gives_up);
+    assert_fails(only(Outages::Strict).try_run(waits_for_a_worker_that_gives_up), "not ended within 1220s");
+}
+
+#[test]
+#[ignore = "the body of a child process"]
+fn helper_replays_an_endless_loop() {
+    only(Outages::Off).run(waits_for_a_worker_that_gives_up);
+}
+
+#[test]
+fn replay_of_an_endless_loop_has_the_same_time_limit() {
+    let output = replay("helper_replays_an_endless_loop", "0,outage:120000@start");
+    assert!(output.contains("not ended within 1220s"), "{output}");
+}
+
+#[test]
+fn time_in_run_to_end_does_not_count_for_the_time_limit() {
+    only(Outages::Strict).run(|simulation| {
+        simulation.start(["a"], async |process| {
+            while locked_work(&process).await.is_err() {
+                sleep(secs(1_500)).await;
+            }
+        });
+        simulation.run_to_end(secs(3_600));
+        simulation.run_for(secs(1));
+    });
+}
+
 #[test]
 fn retries_without_a_backoff_are_a_busy_loop() {
     let explore = |backoff| {
@@ -207,13 +247,15 @@ fn helper_replays_an_outage() {
     only(Outages::Off).run(writes_after_a_loss);
 }
 
+fn replay(helper: &str, value: &str) -> String {
+    let mut test = Command::new(std::env::current_exe().expect("this program"));
+    test.args([helper, "--ignored", "--nocapture"]).env("REDLOCK_TEST_REPLAY", value);
+    String::from_utf8_lossy(&test.output().expect("it starts").stderr).into_owned()
+}
+
 #[test]
 fn outage_at_the_start_or_in_a_hold_is_replayed() {
-    let replay = |value: &str| {
-        let mut test = Command::new(std::env::current_exe().expect("this program"));
-        test.args(["helper_replays_an_outage", "--ignored", "--nocapture"]).env("REDLOCK_TEST_REPLAY", value);
-        String::from_utf8_lossy(&test.output().expect("it starts").stderr).into_owned()
-    };
+    let replay = |value: &str| replay("helper_replays_an_outage", value);
     for (outages, cause) in [(Outages::Strict, "unwrapped"), (Outages::Lenient, "overlap")] {
         let report = only(outages).try_run(writes_after_a_loss).expect_err("a bug").to_string();
         let output = replay(report.rsplit('=').next().expect("a value"));

@@ -16,6 +16,9 @@ const BEYOND_TIMEOUT: Duration = Duration::from_secs(60);
 /// A caller with a longer timeout means to wait forever.
 const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
 
+/// Leaves time for long backoffs. Idle time is not free, so a scenario that never ends costs this much more.
+const TIME_LIMIT_FACTOR: u64 = 10;
+
 /// Whether an exploration adds [outages](super::Exploration::outages) of all nodes, and what fails in them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -40,6 +43,13 @@ impl Outages {
 pub(super) struct Outage {
     pub(super) onset: Onset,
     pub(super) length: Millis,
+}
+
+impl Outage {
+    /// How long a scenario may wait in `run_for`, if it takes `without_faults` otherwise.
+    pub(super) fn time_limit(self, without_faults: Millis) -> Duration {
+        Duration::from_millis(self.length.saturating_add(without_faults).saturating_mul(TIME_LIMIT_FACTOR))
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

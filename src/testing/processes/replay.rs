@@ -4,6 +4,7 @@
 //! Times are in milliseconds.
 
 use std::fmt;
+use std::time::Duration;
 
 use super::injector::Trigger;
 use super::outages::{Onset, Outage};
@@ -15,15 +16,17 @@ pub(super) struct Schedule {
     pub(super) seed: u64,
     pub(super) triggers: Vec<Trigger>,
     pub(super) outage: Option<Outage>,
+    /// Follows from the outage and the scenario, so it is not part of the string.
+    pub(super) time_limit: Option<Duration>,
 }
 
 impl Schedule {
     pub(super) fn with_faults(seed: u64, triggers: Vec<Trigger>) -> Self {
-        Schedule { seed, triggers, outage: None }
+        Schedule { seed, triggers, outage: None, time_limit: None }
     }
 
     pub(super) fn with_outage(seed: u64, outage: Outage) -> Self {
-        Schedule { seed, triggers: Vec::new(), outage: Some(outage) }
+        Schedule { seed, triggers: Vec::new(), outage: Some(outage), time_limit: None }
     }
 
     pub(super) fn parse(value: &str) -> Option<Self> {
