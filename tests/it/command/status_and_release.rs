@@ -1,7 +1,7 @@
 //! `redlock status` and `release`.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use futures::future::join_all;
 use harness::{Cluster, promptly};
@@ -99,22 +99,49 @@ async fn lock_is_shown_and_released_without_info() {
     promptly(guard.lost()).await;
 }
 
+/// Runs `change` between the question of `redlock release` and its answer.
+async fn release_during(cluster: &Cluster, name: &str, change: impl Future) -> Output {
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY;
+    let mut keyboard = std::fs::File::from(openpt(flags).expect("a terminal"));
+    unlockpt(&keyboard).expect("our terminal");
+    let mut command = redlock(cluster);
+    command.args(["release", name]).stdin(ioctl_tiocgptpeer(&keyboard, flags).expect("its other side"));
+    let mut release = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
+    let mut screen = BufReader::new(release.stdout.take().expect("a pipe"));
+    let _screen = on_thread(move || screen.skip_until(b'?').map(|_| screen)).await.expect("the question");
+    change.await;
+    keyboard.write_all(b"y\n").expect("an open terminal");
+    output_of(release).await
+}
+
+#[tokio::test]
+async fn release_of_a_freed_lock_succeeds_and_deletes_the_record() {
+    let cluster = Cluster::start(1).await;
+    let job = ["once", "job", "--slot", "1", "--", "echo", "ran"];
+    assert_eq!(run(&cluster, &job).await.1, "ran\n");
+    cluster.servers[0].set("redlock:once:job:1", "stuck").await;
+    let output = release_during(&cluster, "once:job:1", cluster.delete("redlock:once:job:1")).await;
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(run(&cluster, &job).await.1, "ran\n");
+}
+
+#[tokio::test]
+async fn release_of_a_freed_lock_succeeds_and_deletes_the_gate() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.builder().connect().await.expect("a node");
+    let gate = client.mutex("rwlock:job").metadata("write").acquire().await.expect("free");
+    cluster.servers[0].set("redlock:job", "stuck").await;
+    let output = release_during(&cluster, "job", cluster.delete("redlock:job")).await;
+    assert!(output.status.success(), "{output:?}");
+    promptly(gate.lost()).await;
+}
+
 #[tokio::test]
 async fn release_spares_a_successor_that_came_during_the_question() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     server.set("redlock:job", "stuck").await;
-    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY;
-    let mut keyboard = std::fs::File::from(openpt(flags).expect("a terminal"));
-    unlockpt(&keyboard).expect("our terminal");
-    let mut command = redlock(&cluster);
-    command.args(["release", "job"]).stdin(ioctl_tiocgptpeer(&keyboard, flags).expect("its other side"));
-    let mut release = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
-    let mut screen = BufReader::new(release.stdout.take().expect("a pipe"));
-    let _screen = on_thread(move || screen.skip_until(b'?').map(|_| screen)).await.expect("the question");
-    server.set("redlock:job", "successor").await;
-    keyboard.write_all(b"y\n").expect("an open terminal");
-    let output = output_of(release).await;
+    let output = release_during(&cluster, "job", server.set("redlock:job", "successor")).await;
     assert_eq!(server.value("redlock:job").await.as_deref(), Some("successor"));
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && error.contains("nothing is deleted"), "{error}");

@@ -64,13 +64,16 @@ pub(crate) async fn release(
     }
     // The question can have taken long.
     let present = mutex.inspect().await?;
-    if present.value() != found.value() {
+    let is_free = present.value().is_none();
+    if !is_free && present.value() != found.value() {
         warn(format_args!("nothing is deleted, because {shown} has changed meanwhile: {present}"));
         return Ok(ExitCode::FAILURE);
     }
-    if is_locked {
+    if !is_free {
         mutex.force_release().await?;
         print(format_args!("the lock {shown} is deleted"));
+    } else if is_locked {
+        print(format_args!("the lock {shown} has become free meanwhile"));
     }
     if let Some(gate) = gate
         && gate.has_same_holder().await?
