@@ -57,6 +57,12 @@ mod reminder;
 #[cfg(feature = "simulation")]
 mod warehouse;
 
+// Written for 0a64d9d.
+#[cfg(feature = "simulation")]
+mod outages;
+mod payout;
+mod readiness;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
