@@ -1,4 +1,7 @@
 //! Prepares the pages in `docs` for the rustdoc, which cannot follow a link to a file. Generates no code.
+//!
+//! Nothing in `docs` may fail an ordinary build. So an unreadable file is skipped: if it is a page, the rustdoc
+//! reports it as missing.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -7,17 +10,16 @@ use std::{env, fs, io};
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
     // Some build systems copy only Rust files.
-    if !Path::new("docs").exists() {
-        return Ok(());
-    }
+    let Ok(entries) = fs::read_dir("docs") else { return Ok(()) };
     println!("cargo::rerun-if-changed=docs");
 
     let output = PathBuf::from(env::var_os("OUT_DIR").expect("set by Cargo"));
     fs::create_dir_all(output.join("docs"))?;
-    for entry in fs::read_dir("docs")? {
-        let path = entry?.path();
-        if path.is_file() && path.extension().is_some_and(|extension| extension == "md") {
-            fs::write(output.join(&path), rewrite_links(&fs::read_to_string(&path)?))?;
+    for entry in entries.flatten() {
+        let path = entry.path();
+        let is_page = path.is_file() && path.extension().is_some_and(|extension| extension == "md");
+        if is_page && let Ok(page) = fs::read_to_string(&path) {
+            fs::write(output.join(&path), rewrite_links(&page))?;
         }
     }
     Ok(())

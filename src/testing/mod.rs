@@ -1,6 +1,6 @@
 //! Simulated servers, to test code that uses locks.
 //!
-#![cfg_attr(feature = "simulation", doc = include_str!(concat!(env!("OUT_DIR"), "/docs/testing.md")))]
+#![cfg_attr(all(doc, feature = "simulation"), doc = include_str!(concat!(env!("OUT_DIR"), "/docs/testing.md")))]
 #![cfg_attr(
     not(feature = "simulation"),
     doc = "The feature `simulation` adds simulated processes, and the guide to this module."
