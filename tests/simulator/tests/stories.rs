@@ -5,6 +5,7 @@
 //!
 //! A story begins with its settings (`nodes 3, ttl 10s, ...`). Each further line is a time and an event. If the event is an
 //! answer of a node, it belongs to the oldest unanswered command that it fits.
+//! `status` is no event: it shows the validity and the next timer. New settings begin a new claim.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -139,6 +140,7 @@ impl Stage {
 
     fn perform(&mut self, words: &str) -> Vec<String> {
         let events = match words.split(' ').collect::<Vec<_>>()[..] {
+            ["status"] => return vec![self.status()],
             ["begin" | "tick"] => vec![Event::Tick],
             ["changed"] => vec![Event::KeyChanged],
             ["release"] => vec![Event::Release],
@@ -170,6 +172,15 @@ impl Stage {
             self.claim.count_restart_waits(&mut self.restart_waits, self.now);
         }
         self.tell(actions)
+    }
+
+    fn status(&self) -> String {
+        let start = Instant::from_nanos(0);
+        let timer = format!("next tick at {:?}", self.claim.wake_at().since(start));
+        match self.claim.valid_until() {
+            Some(until) => format!("valid until {:?}, {timer}", until.since(start)),
+            None => timer,
+        }
     }
 
     fn answer(&mut self, node: &str, answer: &str) -> Event {

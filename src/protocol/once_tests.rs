@@ -1,0 +1,227 @@
+//! One test for each rule of `once.rs`, with three nodes.
+
+use super::*;
+use crate::protocol::round::RoundId;
+use crate::protocol::settings::LockOptions;
+use crate::protocol::wire::Answer::{Foreign, Missing, Present, Restored};
+use crate::protocol::wire::{NodeAnswer, Unknown};
+
+const LIFE: Ttl = Ttl::from_millis(600_000);
+const AFTER_LAST_CALL: Lifetime = Lifetime::AfterLastCall(LIFE);
+const AFTER_WRITING: Lifetime = Lifetime::AfterWriting(LIFE);
+
+const NO_RECORD: Answer = Answer::Seen(None);
+const DOWN: Answer = Answer::Unknown(Unknown::ConnectionLost);
+
+const LOCKED: bool = true;
+const NOT_LOCKED: bool = false;
+
+fn at(seconds: u64) -> Instant {
+    Instant::from_nanos(0) + Duration::from_secs(seconds)
+}
+
+fn record(seconds_left: u64) -> Answer {
+    let expires_in = Some(Duration::from_secs(seconds_left));
+    Answer::Seen(Some(KeyState { value: Value::from_wire(b"done:7:other"), expires_in }))
+}
+
+/// The answers of the first nodes. The others have not answered yet.
+fn round_at(asked_at: Instant, answers: &[Answer]) -> Round {
+    let mut round = Round::to_all(RoundId(0), Quorum::of(3), asked_at, Duration::MAX);
+    for (node, answer) in answers.iter().enumerate() {
+        round.receive(node, answer.clone(), asked_at);
+    }
+    round
+}
+
+fn round(answers: &[Answer]) -> Round {
+    round_at(at(0), answers)
+}
+
+fn new_job(lifetime: Lifetime) -> JobRun {
+    let names = ["n1".into(), "n2".into(), "n3".into()].into();
+    let config = LockOptions::default().check(&names).expect("the default settings");
+    let key = Key::of_lock("", b"record");
+    let record = RecordKey { key, lifetime, holder: "me".into(), clock_origin: Duration::ZERO };
+    JobRun::new(at(0), record, false, config.ttl, &config)
+}
+
+fn after(mut job: JobRun, answers: &[Answer]) -> JobRun {
+    job.receive(&round(answers), LOCKED, at(0));
+    job
+}
+
+fn running_job() -> JobRun {
+    after(new_job(AFTER_WRITING), &[NO_RECORD; 3])
+}
+
+fn successful_job() -> JobRun {
+    let mut job = running_job();
+    job.finish(Some(true), at(0));
+    job
+}
+
+fn job_that_records_first() -> JobRun {
+    after(JobRun { is_recorded_first: true, ..new_job(AFTER_WRITING) }, &[NO_RECORD; 3])
+}
+
+/// For each node, the ttl of the next command, and whether it creates a missing record.
+fn writes(job: &JobRun) -> [(Ttl, bool); 3] {
+    assert!(job.has_command());
+    [0, 1, 2].map(|node| match job.command(node) {
+        Some(Command::Extend { ttl, restore_missing, .. }) => (ttl, restore_missing),
+        other => panic!("{other:?}"),
+    })
+}
+
+#[test]
+fn job_starts_only_with_the_lock_and_a_majority_without_record() {
+    for (answers, is_locked, state) in [
+        ([NO_RECORD, NO_RECORD, DOWN], LOCKED, JobState::Running),
+        ([NO_RECORD, NO_RECORD, DOWN], NOT_LOCKED, JobState::Ended(JobEnd::NotLocked)),
+        ([NO_RECORD, DOWN, DOWN], LOCKED, JobState::Reading),
+    ] {
+        let mut job = new_job(AFTER_WRITING);
+        job.receive(&round(&answers), is_locked, at(0));
+        assert_eq!(job.state(), state, "{answers:?}");
+        assert!(!job.has_found_record());
+    }
+    assert!(!successful_job().can_start(&round(&[Missing, Missing, Missing])), "it has run already");
+}
+
+#[test]
+fn restarted_node_can_show_a_record_but_not_its_absence() {
+    for (others, restarted) in [([NO_RECORD, DOWN], NO_RECORD), ([NO_RECORD, NO_RECORD], record(600))] {
+        let mut round = round(&others);
+        round.receive(2, NodeAnswer::new(restarted, at(0), at(10)), at(0));
+        assert!(!new_job(AFTER_WRITING).can_start(&round), "{round:?}");
+    }
+}
+
+#[test]
+fn read_without_a_record_waits_for_the_last_node() {
+    let job = new_job(AFTER_LAST_CALL);
+    assert!(!job.is_answered(&round(&[NO_RECORD])));
+    assert!(!job.is_answered(&round(&[NO_RECORD, NO_RECORD])));
+    assert!(job.is_answered(&round(&[NO_RECORD, NO_RECORD, DOWN])));
+    assert!(job.is_answered(&round(&[record(600)])));
+}
+
+#[test]
+fn write_and_search_for_lost_records_wait_for_the_last_node() {
+    assert!(!successful_job().is_answered(&round(&[Restored])));
+    assert!(!successful_job().is_answered(&round(&[Restored, Restored])));
+    assert!(successful_job().is_answered(&round(&[Restored, Restored, DOWN])));
+    assert!(!new_job(AFTER_WRITING).is_answered(&round(&[record(600), record(600)])));
+}
+
+#[test]
+fn one_record_skips_the_job_and_is_extended_but_not_created() {
+    let job = after(new_job(AFTER_LAST_CALL), &[NO_RECORD, NO_RECORD, record(5)]);
+    assert!(job.has_found_record());
+    assert_eq!(writes(&job), [(LIFE, false); 3]);
+}
+
+#[test]
+fn only_a_success_is_recorded() {
+    assert_eq!(writes(&successful_job()), [(LIFE, true); 3]);
+    for (is_success, end) in [(Some(false), JobEnd::Ran), (None, JobEnd::NotLocked)] {
+        let mut job = running_job();
+        job.finish(is_success, at(0));
+        assert_eq!(job.state(), JobState::Ended(end));
+        assert!(!job.has_command());
+    }
+}
+
+#[test]
+fn success_needs_a_majority_of_records_under_the_lock() {
+    for (answers, is_locked, now, state) in [
+        ([Restored, Foreign, DOWN], LOCKED, 1, JobState::Ended(JobEnd::Ran)),
+        ([Restored, Present, DOWN], NOT_LOCKED, 1, JobState::Ended(JobEnd::NotRecorded)),
+        ([Restored, DOWN, DOWN], LOCKED, 9, JobState::Recording { until: at(10) }),
+        ([Restored, DOWN, DOWN], LOCKED, 10, JobState::Ended(JobEnd::NotRecorded)),
+    ] {
+        let mut job = successful_job();
+        job.receive(&round(&answers), is_locked, at(now));
+        assert_eq!(job.state(), state, "{answers:?}");
+    }
+}
+
+#[test]
+fn job_that_records_first_needs_a_majority_under_the_lock() {
+    for (answers, is_locked, state) in [
+        ([Restored, Restored, DOWN], LOCKED, JobState::Running),
+        ([Restored, Restored, DOWN], NOT_LOCKED, JobState::Ended(JobEnd::NotLocked)),
+        ([Restored, DOWN, DOWN], LOCKED, JobState::Ended(JobEnd::NoQuorum)),
+    ] {
+        let mut job = job_that_records_first();
+        job.receive(&round(&answers), is_locked, at(10));
+        assert_eq!(job.state(), state, "{answers:?}");
+    }
+}
+
+#[test]
+fn job_that_records_first_does_not_start_again() {
+    let mut job = after(job_that_records_first(), &[Restored, Restored, Restored]);
+    job.finish(Some(true), at(1));
+    assert_eq!(job.state(), JobState::Ended(JobEnd::Ran));
+}
+
+#[test]
+fn record_is_restored_only_where_both_reads_miss_it() {
+    for (first, second) in [(Present, NO_RECORD), (Missing, DOWN)] {
+        let job = after(new_job(AFTER_LAST_CALL), &[record(5)]);
+        let job = after(job, &[Present, Missing, first]);
+        assert_eq!(job.state(), JobState::Rereading { not_before: at(0) + job.node_timeout });
+        let job = after(job, &[record(600), NO_RECORD, second]);
+        assert_eq!(writes(&job), [(LIFE, false), (LIFE, true), (LIFE, false)]);
+        assert_eq!(job.value.as_bytes(), b"done:7:other");
+    }
+}
+
+#[test]
+fn record_that_is_forgotten_between_the_reads_stays_deleted() {
+    let job = after(new_job(AFTER_WRITING), &[NO_RECORD, record(600), record(600)]);
+    assert_eq!(after(job, &[NO_RECORD; 3]).state(), JobState::Ended(JobEnd::Skipped));
+}
+
+#[test]
+fn record_is_restored_only_with_the_lock_at_both_reads() {
+    for reads in [[LOCKED, NOT_LOCKED], [NOT_LOCKED, LOCKED]] {
+        let mut job = new_job(AFTER_WRITING);
+        for is_locked in reads {
+            job.receive(&round(&[NO_RECORD, record(600), record(600)]), is_locked, at(0));
+        }
+        assert_eq!(job.state(), JobState::Ended(JobEnd::Skipped), "{reads:?}");
+    }
+}
+
+#[test]
+fn restored_copy_expires_a_minute_before_the_record() {
+    let restoring = JobState::Restoring { ttl: Ttl::from_millis(38_000) };
+    for (now, state) in [(2, restoring), (40, JobState::Ended(JobEnd::Skipped))] {
+        let answers = [NO_RECORD, record(100), record(200)];
+        let mut job = after(new_job(AFTER_WRITING), &answers);
+        job.receive(&round(&answers), LOCKED, at(now));
+        assert_eq!(job.state(), state);
+    }
+}
+
+#[test]
+fn watch_without_a_quorum_for_half_a_life_is_blind() {
+    assert_eq!(AFTER_LAST_CALL.watch_interval(), Some(Duration::from_secs(10)));
+    let mut watch = RecordWatch::new(AFTER_LAST_CALL, at(0));
+    watch.receive(&round_at(at(10), &[Missing, Present]), Quorum::of(3), at(12));
+    watch.receive(&round_at(at(20), &[Missing, DOWN, DOWN]), Quorum::of(3), at(22));
+    assert_eq!(watch.blind_for(at(309)), None);
+    assert_eq!(watch.blind_for(at(310)), Some(Duration::from_secs(300)));
+}
+
+#[test]
+fn blind_watch_stays_blind_when_the_quorum_is_back() {
+    let mut watch = RecordWatch::new(AFTER_LAST_CALL, at(0));
+    for asked_at in [299, 310] {
+        watch.receive(&round_at(at(asked_at), &[Missing, Missing]), Quorum::of(3), at(asked_at + 1));
+    }
+    assert_eq!(watch.blind_for(at(311)), Some(Duration::from_secs(300)));
+}
