@@ -55,6 +55,12 @@ fn tested_programs_are_the_displayed_code() {
     assert_eq!(code.join("\n"), include_str!("tutorial.rs"));
 }
 
+#[test]
+fn displayed_story_is_the_tested_one() {
+    let story = read("tests/simulator/tests/stories/05_majority_after_the_validity_is_too_late.txt");
+    assert!(story.ends_with(blocks(&read("docs/architecture.md"), "```text\n")[0]));
+}
+
 mod readme {
     use super::{Cluster, Program};
 
