@@ -1,7 +1,10 @@
 use redlock_quorum::{Once, Redlock, RunError};
 
-async fn migrate(redlock: &Redlock, copy_table: impl AsyncFn(u32)) -> Result<Once<Result<(), &'static str>>, RunError> {
-    let migrated = redlock.once("migrate").slot("v42").wait().run(async |lock| {
+async fn migrate(
+    redlock: &Redlock,
+    copy_table: impl AsyncFn(u32),
+) -> Result<Once<Result<(), &'static str>>, RunError> {
+    let migrated = redlock.once("migrate").slot("v42").no_overlap().wait().run(async |lock| {
         for table in 0..3 {
             if lock.is_shutting_down() {
                 return Err("stopped early"); // `Ok` would record the job as done

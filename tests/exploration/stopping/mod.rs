@@ -191,6 +191,17 @@ mod job {
 
     include!("job.rs");
 
+    #[tokio::test(start_paused = true)]
+    async fn recipe_waits_for_another_version() {
+        let nodes = redlock_quorum::testing::MemoryNodes::new(3);
+        let earlier = nodes.redlock().once("migrate").slot("v41").no_overlap();
+        let start = tokio::time::Instant::now();
+        tokio::spawn(earlier.run(|_lock| sleep(secs(60))));
+        sleep(secs(1)).await;
+        let migrated = migrate(&nodes.redlock(), async |_table| assert!(start.elapsed() >= secs(60))).await;
+        assert_eq!(migrated.expect("a quorum"), Once::Ran(Ok(())));
+    }
+
     #[test]
     fn recipe_leaves_the_rest_to_another_machine() {
         Exploration::new(3).seeds(0..size::sized(20, 300)).run(|simulation| {

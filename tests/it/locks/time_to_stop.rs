@@ -189,6 +189,22 @@ async fn hold_at_most_shortens_the_margin_only_at_its_limit() {
 
 /// Guarantee: Time to stop
 #[tokio::test(start_paused = true)]
+async fn advised_margin_applies_to_each_renewal_and_limit() {
+    use redlock_quorum::Renewal::{Every, Never, WhileHeld};
+
+    let second = Duration::from_secs(1);
+    for (renewal, limit) in [(Never, 60 * second), (Every(3 * second), 60 * second), (WhileHeld, 5 * second)]
+    {
+        let nodes = MemoryNodes::new(1);
+        let redlock = nodes.builder().margin(second).connect().await.expect("a node");
+        let guard = redlock.mutex("a").renewal(renewal).hold_at_most(limit).await.expect("free");
+        nodes.stop(0);
+        guard.lost().await;
+        assert!(guard.remaining() >= Duration::from_millis(990), "{renewal:?}: {guard:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_returns_in_time_and_keeps_the_keys() {
     for (kind, resources) in KINDS {
         // At the end of `main`, the task is dropped before it sees the loss.

@@ -2,10 +2,17 @@ use redlock_quorum::Redlock;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-const CLAIM: &str = "UPDATE account SET token = $1 WHERE id = $2 AND token <= $1 RETURNING cents";
-const WRITE: &str = "UPDATE account SET cents = $1 WHERE id = $2 AND token = $3 RETURNING cents";
+const CLAIM: &str =
+    "UPDATE account SET token = $1 WHERE id = $2 AND token <= $1 RETURNING cents";
+const WRITE: &str =
+    "UPDATE account SET cents = $1 WHERE id = $2 AND token = $3 RETURNING cents";
 
-async fn withdraw(redlock: &Redlock, db: &Database, id: i64, amount: i64) -> Result<i64, Error> {
+async fn withdraw(
+    redlock: &Redlock,
+    db: &Database,
+    id: i64,
+    amount: i64,
+) -> Result<i64, Error> {
     let guard = redlock.fenced_mutex(format!("account/{id}")).acquire().await?;
     let token = i64::try_from(guard.fencing_token().as_u64())?;
     let cents = db.query_one(CLAIM, &[token, id]).await?;

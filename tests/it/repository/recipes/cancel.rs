@@ -1,7 +1,10 @@
 use redlock_quorum::{Redlock, RunError};
 use tokio_util::sync::CancellationToken;
 
-async fn import<F: Future>(redlock: &Redlock, work: impl FnOnce(CancellationToken) -> F) -> Result<F::Output, RunError> {
+async fn import<F: Future>(
+    redlock: &Redlock,
+    work: impl FnOnce(CancellationToken) -> F,
+) -> Result<F::Output, RunError> {
     let guard = redlock.mutex("import").acquire().await?;
     let token = CancellationToken::new();
     let mut work = std::pin::pin!(work(token.clone()));

@@ -2,6 +2,9 @@ use redlock_quorum::{Mutex, Redlock};
 
 fn mutex(groups: &[Redlock], name: &str) -> Mutex {
     // FNV-1a. The hashers of `std` can differ between processes and between versions of Rust.
-    let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let mut hash = 0x811c_9dc5_u32;
+    for byte in name.bytes() {
+        hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    }
     groups[hash as usize % groups.len()].mutex(name)
 }
