@@ -127,10 +127,10 @@ impl NodeRecovery {
         if let Some(Answer::GrantedWithToken | Answer::GrantedWithoutToken(_) | Answer::DeniedWithToken(_)) =
             answer.eligible()
         {
-            lock(&self.state).marker_recovery.record_use();
+            lock(&self.state).marker_recovery.record_vote(node);
         }
         if answer.reply.has_other_settings() {
-            self.act(|marker_recovery, _, out| marker_recovery.notice(node, out));
+            self.act(|marker_recovery, _, out| marker_recovery.notice_refusal(node, out));
         }
         if answer.votes_from != Some(Instant::NEVER) {
             return answer;

@@ -4,14 +4,11 @@
 //! fewer, each waiting node reports the largest token that its clock has allowed so far.
 //!
 //! The clocks need no node that can vote. So they could also give a second majority to clients with another list of nodes, and one
-//! wrong clock could decide the floor. [`ClockRule`] and [`rest_of_foreign_locks`] guard against this.
-
-use std::time::Duration;
+//! wrong clock could decide the floor. [`ClockRule`] and [`foreign`](super::foreign) guard against this.
 
 use super::token::FencingToken;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::round::Round;
-use crate::protocol::time::Ttl;
 use crate::protocol::wire::{Answer, NodeIndex};
 
 /// How [fencing tokens](crate::FencingToken) continue if too few nodes certainly know the largest one, for example because one of three
@@ -132,19 +129,6 @@ impl ClockRule {
         }
         Ok(())
     }
-}
-
-/// Returns for how long a client with other settings may still hold a lock, because a node has only recently stopped renewing it. Until
-/// then, the clocks must not be used: a majority of this client need not include a node with that key.
-pub fn rest_of_foreign_locks(answers: &Round, max_ttl: Ttl) -> Duration {
-    let rests = answers.eligible().filter_map(|answer| match answer {
-        // The same clock expires the keys, so the holder has allowed for its drift.
-        Answer::CannotVote(report) if report.had_other_settings => {
-            max_ttl.as_millis().checked_sub(report.age_ms.into())
-        }
-        _ => None,
-    });
-    Duration::from_millis(rests.max().unwrap_or(0))
 }
 
 fn find_node(answers: &Round, what: impl Fn(&Answer) -> bool) -> Option<NodeIndex> {

@@ -4,6 +4,7 @@
 //! after a loss, above a [`floor`].
 
 pub mod floor;
+mod foreign;
 pub mod marker;
 pub mod recovery;
 pub mod token;

@@ -427,7 +427,7 @@ fn reply_for(command: &Command, answer: &NodeAnswer) -> Option<Wire> {
                 is_new,
                 highest,
                 age_ms,
-                had_other_settings,
+                foreign_locks_ms,
                 had_other_process,
             } = *observed;
             let number = |number: u64| Wire::Int(number as i64);
@@ -438,7 +438,7 @@ fn reply_for(command: &Command, answer: &NodeAnswer) -> Option<Wire> {
                 number(is_new.into()),
                 number(highest.as_u64()),
                 number(age_ms.into()),
-                number(had_other_settings.into()),
+                number(foreign_locks_ms.into()),
                 number(had_other_process.into()),
             ]))
         }

@@ -89,17 +89,17 @@ fn marker_reply(reply: &Wire) -> Option<Answer> {
             Wire::Int(is_new @ (0 | 1)),
             Wire::Int(highest),
             Wire::Int(age),
-            Wire::Int(had_other_settings @ (0 | 1)),
+            Wire::Int(foreign_locks),
             Wire::Int(had_other_process @ (0 | 1)),
         ] => {
             let (nonce, highest) = (nonce(text)?, FencingToken::new(u64::try_from(*highest).ok()?));
-            let age_ms = u32::try_from(u64::try_from(*age).ok()?).unwrap_or(u32::MAX);
+            let millis = |number: i64| (number >= 0).then(|| u32::try_from(number).unwrap_or(u32::MAX));
             Some(Answer::CannotVote(MarkerReport {
                 nonce,
                 is_new: *is_new == 1,
                 highest,
-                age_ms,
-                had_other_settings: *had_other_settings == 1,
+                age_ms: millis(*age)?,
+                foreign_locks_ms: millis(*foreign_locks)?,
                 had_other_process: *had_other_process == 1,
             }))
         }

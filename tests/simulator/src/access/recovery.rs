@@ -3,9 +3,28 @@ use std::hash::{Hash, Hasher};
 impl MarkerRecovery {
     /// Hashes the state without the name of the client.
     pub fn hash_by_node<H: Hasher>(&self, all: &mut H, each: &mut [H]) {
-        let MarkerRecovery { clock_rule, rounds, nodes, new_from, was_in_use, opening, .. } = self;
+        let MarkerRecovery {
+            // These follow from the scope, and never change.
+            key: _,
+            quorum: _,
+            shared_config: _,
+            drift: _,
+            timeout: _,
+            quorum_timeout: _,
+            // This names the client.
+            nonces: _,
+            clock_rule,
+            rounds,
+            nodes,
+            foreign_locks,
+            new_from,
+            was_in_use,
+            opening,
+        } = self;
         (clock_rule, rounds, new_from, was_in_use, opening).hash(all);
-        nodes.iter().zip(each).for_each(|(standing, node)| standing.hash(node));
+        for (state, node) in nodes.iter().zip(foreign_locks).zip(each) {
+            state.hash(node);
+        }
     }
 
     /// For a planted mistake: skips the second question to the nodes of a new namespace.

@@ -155,7 +155,7 @@ impl World {
     ) -> NodeAnswer {
         let node = self.scope.place_of(client, node).expect("the client has asked it");
         if answer.reply.has_other_settings() {
-            self.run_marker_recovery(client, |marker_recovery, _, out| marker_recovery.notice(node, out));
+            self.run_marker_recovery(client, |recovery, _, out| recovery.notice_refusal(node, out));
         }
         if answer.votes_from.is_none() {
             return answer;
