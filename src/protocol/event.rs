@@ -184,26 +184,30 @@ impl FailureReason {
     /// Finds the reason in the answers of one round. `by` is the value of the holder, if a majority has it.
     ///
     /// If a majority of the nodes voted, the reason is `Held`.
-    pub fn of(round: &Round, quorum: Quorum, by: Option<Value>) -> FailureReason {
+    pub fn of(round: &Round, config: &LockConfig, by: Option<Value>) -> FailureReason {
+        let quorum = config.quorum;
         if round.count_missing_votes() <= quorum.tolerated_failures() {
             return FailureReason::Held { by };
         }
-        if round.count(is_refused_permanently) > quorum.tolerated_failures() {
+        if round.count(|answer| is_refused_permanently(answer, config)) > quorum.tolerated_failures() {
             return FailureReason::Refused;
         }
         round.ready_at(quorum).map_or(FailureReason::NoQuorum, |at| FailureReason::NotReady { at })
     }
 
     /// Returns whether a missing answer can still change `NoQuorum` into a more helpful reason.
-    pub fn may_change(round: &Round, quorum: Quorum) -> bool {
+    pub fn may_change(round: &Round, config: &LockConfig) -> bool {
         !round.is_complete()
-            && FailureReason::of(round, quorum, None) == FailureReason::NoQuorum
+            && FailureReason::of(round, config, None) == FailureReason::NoQuorum
             && (round.answers().flatten().any(|answer| answer.votes_from.is_some())
-                || round.eligible().any(is_refused_permanently))
+                || round.eligible().any(|answer| is_refused_permanently(answer, config)))
     }
 }
 
-fn is_refused_permanently(answer: &Answer) -> bool {
+fn is_refused_permanently(answer: &Answer, config: &LockConfig) -> bool {
+    if answer.has_other_settings() {
+        return !config.waits_for_reconfigure;
+    }
     matches!(answer, Answer::Unknown(Unknown::Refused(refusal)) if refusal.is_permanent())
 }
 

@@ -300,7 +300,7 @@ impl NodeReport {
         }
         let ours: Vec<_> = all.iter().map(NodeReport::address).collect();
         Some(Cow::Owned(format!(
-            "this client uses {}. Write the settings of the other clients here, too, or call reconfigure()",
+            "this client uses {}. Write the settings of the other clients here, too, or change theirs with wait_for_reconfigure and reconfigure(): see docs/operations.md#changing-the-servers",
             ours.join(", ")
         )))
     }

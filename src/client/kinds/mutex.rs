@@ -88,7 +88,7 @@ pub(super) async fn wait_for_cause(call: &Call, lock: &CheckedLock, end: Instant
         sleep_until(&*client.context.clock, overdue_at).await;
         // The first caller is not polled, or one after the other gives up early. If the nodes work, they block the lock.
         let round = client.context.ask_all(config, &Command::Inspect { key: key.clone() }).await;
-        match FailureReason::of(&round, config.quorum, None) {
+        match FailureReason::of(&round, config, None) {
             FailureReason::Held { .. } => Cause::LocalHolder,
             reason => Cause::Nodes(Arc::new(AcquireFailure { reason, report: round.report(config) })),
         }

@@ -23,6 +23,8 @@ pub(super) struct Status {
     long_wait: Option<Duration>,
     /// The current recovery derives new tokens from the clocks.
     uses_clock: bool,
+    /// Since a majority could last vote, the nodes with other settings have left none.
+    was_refused: bool,
 }
 
 /// While a node is asked again, its status stays.
@@ -36,7 +38,12 @@ enum NodeStatus {
 
 impl Status {
     pub(super) fn new(quorum: Quorum) -> Self {
-        Status { nodes: vec![NodeStatus::Waits; quorum.nodes()].into(), long_wait: None, uses_clock: false }
+        Status {
+            nodes: vec![NodeStatus::Waits; quorum.nodes()].into(),
+            long_wait: None,
+            uses_clock: false,
+            was_refused: false,
+        }
     }
 
     /// Returns the status after a step of the recovery that has produced `actions`.
@@ -48,13 +55,16 @@ impl Status {
             _ => false,
         });
         let voting = nodes.iter().filter(|node| **node == NodeStatus::CanVote).count();
-        if voting >= quorum.majority() {
-            return Status { nodes, long_wait: None, uses_clock };
+        let refusing = (0..quorum.nodes()).filter(|node| recovery.has_refused(*node)).count();
+        let is_refused = refusing > quorum.tolerated_failures();
+        if voting >= quorum.majority() && !is_refused {
+            return Status { nodes, long_wait: None, uses_clock, was_refused: false };
         }
         Status {
             nodes,
             long_wait: self.long_wait.or_else(|| long_wait(recovery, quorum, now)),
             uses_clock: uses_clock || self.uses_clock,
+            was_refused: is_refused || self.was_refused,
         }
     }
 
@@ -63,7 +73,17 @@ impl Status {
             return;
         }
         let namespace = printable(&String::from_utf8_lossy(namespace));
+        let waits_for_reconfigure = self.was_refused && config.waits_for_reconfigure;
+        if waits_for_reconfigure && !before.was_refused {
+            warn!(
+                %namespace,
+                "fenced locks and elections wait for reconfigure: the nodes have another list of nodes or another max_ttl, which redlock status shows"
+            );
+        }
         for (node, status) in self.nodes.iter().enumerate() {
+            if waits_for_reconfigure && matches!(status, NodeStatus::Blocked(Obstacle::OtherSettings(_))) {
+                continue;
+            }
             status.log_change(before.nodes[node], &config.nodes[node], &namespace, config);
         }
         if self.uses_clock && !before.uses_clock {

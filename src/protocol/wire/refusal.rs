@@ -182,7 +182,9 @@ impl Refusal {
             Refusal::NoScript => {
                 "grant +eval and +script|load, or keep a client with these ACL permissions connected"
             }
-            Refusal::OtherRules(_) => "use the same settings in all clients, or call reconfigure()",
+            Refusal::OtherRules(_) => {
+                "use the same settings in all clients, or change them with wait_for_reconfigure and reconfigure()"
+            }
             Refusal::NoInfo => {
                 "grant +info, or use a server that allows INFO: fenced locks and elections need it"
             }

@@ -9,7 +9,7 @@ use redlock_quorum::{
 use crate::common::only_test;
 
 /// Every setting, with another value than the default.
-const SETTINGS: [(&str, &str); 21] = [
+const SETTINGS: [(&str, &str); 22] = [
     ("nodes", "10.0.0.1, 10.0.0.2"),
     ("password_file", "/run/secrets/redis"),
     ("sentinel_password_file", "/run/secrets/sentinel"),
@@ -29,6 +29,7 @@ const SETTINGS: [(&str, &str); 21] = [
     ("drift_constant", "3ms"),
     ("restart_protection", "strict"),
     ("fencing_after_data_loss", "trust_the_clock"),
+    ("wait_for_reconfigure", "true"),
     ("allow_eviction", "true"),
     ("own_thread", "true"),
 ];
@@ -53,6 +54,7 @@ fn built() -> RedlockBuilder {
         .drift(20_000, Duration::from_millis(3))
         .restart_protection(RestartProtection::Strict)
         .fencing_after_data_loss(FencingAfterDataLoss::TrustTheClock)
+        .wait_for_reconfigure()
         .allow_eviction()
         .own_thread(true)
 }
