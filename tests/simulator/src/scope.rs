@@ -42,6 +42,8 @@ pub struct Scope {
     pub after_data_loss: FencingAfterDataLoss,
     /// The list of nodes of each client. Empty if all clients list all nodes in order. At the start, the nodes know the first list.
     pub lists: Vec<Vec<NodeIndex>>,
+    /// Whether a client uses the clocks only if all its nodes answer, even in the calm phase.
+    pub must_reach_all: bool,
     /// The planted mistake, if there is one.
     pub mutant: Option<Mutant>,
     /// Whether two holders are a violation. False in tests that allow two holders, and check another rule.
@@ -199,6 +201,7 @@ impl Scope {
             sort: Sort::Plain,
             after_data_loss: FencingAfterDataLoss::WaitForAnOperator,
             lists: Vec::new(),
+            must_reach_all: false,
             mutant,
             forbids_two_holders: true,
             is_prompt: false,
@@ -383,6 +386,7 @@ impl Scope {
         self.nodes = 4;
         self.clients = 2;
         self.alternate_lists([&[0, 1, 2], &[0, 1, 3]]);
+        self.must_reach_all = true;
         // A history must last for several waits, so it spends few steps on anything else.
         self.options.iter_mut().for_each(|wish| wish.wait = None);
         self.weather = StepWeights {
@@ -670,6 +674,7 @@ impl Small {
             sort: self.sort.clone(),
             after_data_loss: FencingAfterDataLoss::WaitForAnOperator,
             lists: Vec::new(),
+            must_reach_all: false,
             mutant,
             forbids_two_holders: true,
             is_prompt: false,

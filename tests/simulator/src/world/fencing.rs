@@ -40,7 +40,7 @@ impl Fencing {
         let nonces = (client as u128 + 1) << 64;
         let mut marker_recovery =
             MarkerRecovery::new(World::key(), &config, shared_config, scope.after_data_loss, nonces);
-        if scope.has_partial_lists() {
+        if scope.must_reach_all {
             // A client with a wrong list that reaches no refusing node can open its own majority, as the guarantees say. If each clock
             // seems wrong, it must reach all.
             marker_recovery.expect_at_most(FencingToken::NONE);
