@@ -8,6 +8,7 @@ use futures::future::join_all;
 use harness::judge::{Hold, assert_no_violation};
 use harness::load::Witness;
 use harness::{Cluster, PROMPT, promptly, soon};
+use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Guard, Redlock};
 use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
@@ -138,4 +139,30 @@ async fn concurrent_tries_share_one_result() {
     let start = Instant::now();
     assert!(tries().await.iter().all(|tried| matches!(tried, Err(AcquireError::NoQuorum(_)))));
     assert_eq!(start.elapsed(), ms(2_253), "one wait for a quorum");
+}
+
+/// Each waiter needs both remaining nodes, so all must ask the same one first.
+#[tokio::test(start_paused = true)]
+async fn distant_waiters_without_a_spare_node_keep_the_lock_busy() {
+    let round_trip = ms(80);
+    let nodes = MemoryNodes::seeded(3, 1);
+    for node in 0..3 {
+        nodes.delay(node, round_trip);
+    }
+    nodes.stop(2);
+    let (turn, mut turns) = tokio::sync::mpsc::unbounded_channel();
+    for client in 0..48 {
+        let mutex = nodes.redlock().mutex("a").wait_forever();
+        let turn = turn.clone();
+        tokio::spawn(async move {
+            sleep(ms(17) * client).await;
+            loop {
+                mutex.run(async |_| sleep(ms(20)).await).await.expect("a quorum");
+                turn.send(()).expect("the test runs");
+            }
+        });
+    }
+    for _ in 0..50 {
+        soon(round_trip * 20, turns.recv()).await;
+    }
 }
