@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{ExitCode, ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -13,8 +13,8 @@ use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep_until};
 
-use crate::exit::EXIT_STOPPED;
 use crate::messages::warn;
+use crate::process::ended::Ended;
 use crate::process::signals::Signals;
 use crate::process::terminal;
 use crate::process::terminal::BorrowedTerminal;
@@ -39,44 +39,6 @@ pub(crate) struct Limits {
     pub(crate) max_time: Option<Duration>,
     /// The time between TERM and KILL. If the lock cannot be renewed, there may be less time.
     pub(crate) grace: Duration,
-}
-
-/// How the program ended.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Ended {
-    ByItself(ExitStatus),
-    /// It ended after this command had got TERM or INT, so it may not have finished its work.
-    Interrupted(ExitStatus),
-    /// We stopped it.
-    Stopped,
-    /// We stopped it, because the lock cannot be renewed.
-    Lost,
-    /// It did not start. The exit code says why.
-    NotStarted(u8),
-}
-
-impl Ended {
-    pub(crate) fn exit_code(self) -> ExitCode {
-        match self {
-            Ended::ByItself(status) | Ended::Interrupted(status) => exit_code(status),
-            Ended::Stopped | Ended::Lost => ExitCode::from(EXIT_STOPPED),
-            Ended::NotStarted(code) => ExitCode::from(code),
-        }
-    }
-
-    /// Returns `Ok` if the program was successful.
-    pub(crate) fn into_result(self) -> Result<Ended, Ended> {
-        match self {
-            Ended::ByItself(status) | Ended::Interrupted(status) if status.success() => Ok(self),
-            _ => Err(self),
-        }
-    }
-}
-
-/// Returns the exit code that a shell would show.
-pub(crate) fn exit_code(status: ExitStatus) -> ExitCode {
-    let code = status.code().or_else(|| Some(128 + status.signal()?));
-    ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
 }
 
 /// Runs the program until it ends, or must stop. If the future is dropped, the whole process group is killed.

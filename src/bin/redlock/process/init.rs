@@ -7,7 +7,7 @@ use std::process::{ExitCode, ExitStatus};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 
 use crate::exit::CommandError;
-use crate::process::child::exit_code;
+use crate::process::ended::exit_code;
 use crate::process::signals::Signals;
 use crate::process::{terminal, watchdog};
 
