@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use harness::Cluster;
-use redlock_quorum::AnyLock;
+use harness::proxy::{Direction, Proxy};
+use redlock_quorum::{AnyLock, Redlock};
 use tokio::runtime::Runtime;
 
 use crate::common::{acquired, all_vote, ms, new_runtime, secs};
@@ -122,4 +123,36 @@ fn exit_waits_once_for_several_hung_servers() {
     let start = Instant::now();
     drop(runtime);
     assert!(start.elapsed() < secs(6), "{:?}", start.elapsed());
+}
+
+/// No reply arrives. If the exit asked the servers in turn, it would wait 2 s for the first one.
+#[test]
+fn exit_sends_quit_to_all_servers_before_it_waits() {
+    let servers = Runtime::new().expect("a runtime");
+    let cluster = servers.block_on(Cluster::start(3));
+    let proxies: Vec<_> =
+        cluster.servers.iter().map(|server| servers.block_on(Proxy::before(server.port()))).collect();
+    let runtime = new_runtime();
+    runtime.block_on(async {
+        let redlock = Redlock::builder()
+            .nodes(proxies.iter().map(Proxy::address).collect::<Vec<_>>())
+            .connect()
+            .await
+            .expect("reachable");
+        all_vote(&redlock).await;
+        let _guard = acquired(redlock.mutex("a")).await;
+        for proxy in &proxies {
+            proxy.hold([Direction::ToClient]);
+        }
+    });
+    let exit = std::thread::spawn(move || drop(runtime));
+    for server in &cluster.servers {
+        // Redis 6.2 does not count `QUIT`, but closes the connection that has sent the release.
+        servers.block_on(harness::until("the server has closed the connection", async || {
+            server.keys().await.is_empty()
+                && !server.type_in::<String>("CLIENT LIST").await.contains("cmd=eval")
+        }));
+    }
+    assert!(!exit.is_finished());
+    exit.join().expect("no panic");
 }
