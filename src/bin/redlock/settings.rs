@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use redlock_quorum::RedlockBuilder;
-use redlock_quorum::internal::{NODES_VARIABLE, misspelled_variables, setting_names, uses_memory};
+use redlock_quorum::internal::{NODES_VARIABLE, misspelled_variables, printable, setting_names, uses_memory};
 
 use crate::exit::CommandError;
 use crate::messages::{shell_word, warn};
@@ -78,12 +78,12 @@ impl ConnectionOptions {
 }
 
 fn read(file: &Path) -> Result<RedlockBuilder, CommandError> {
-    let text = read_text(file)
-        .map_err(|error| CommandError(format!("{} cannot be read: {error}", file.display())))?;
+    let name = printable(&file.to_string_lossy());
+    let text = read_text(file).map_err(|error| CommandError(format!("{name} cannot be read: {error}")))?;
     if let Err(error) = toml::from_str::<toml::Table>(&text) {
-        return Err(CommandError(format!("{}, {}", file.display(), explain(&error, &text))));
+        return Err(CommandError(format!("{name}, {}", explain(&error, &text))));
     }
-    toml::from_str(&text).map_err(|error| CommandError(format!("{}: {}", file.display(), error.message())))
+    toml::from_str(&text).map_err(|error| CommandError(format!("{name}: {}", error.message())))
 }
 
 fn read_text(file: &Path) -> io::Result<String> {

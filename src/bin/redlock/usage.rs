@@ -3,9 +3,25 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use redlock_quorum::internal::{parse_duration, setting_names};
+use redlock_quorum::internal::{parse_duration, printable, setting_names};
 
 use crate::messages::warn;
+
+/// The parser repeats a refused argument as it is, also with control characters.
+pub(crate) fn escape_arguments(error: &mut clap::Error) {
+    let escape = |value: &ContextValue| match value {
+        ContextValue::String(word) => Some(ContextValue::String(printable(word))),
+        ContextValue::StyledStrs(tips) => {
+            let tips = tips.iter().map(|tip| printable(&tip.to_string()).into());
+            Some(ContextValue::StyledStrs(tips.collect()))
+        }
+        _ => None,
+    };
+    let escaped: Vec<_> = error.context().filter_map(|(kind, value)| Some((kind, escape(value)?))).collect();
+    for (kind, value) in escaped {
+        error.insert(kind, value);
+    }
+}
 
 /// Prints an error of the parser, or the help.
 pub(crate) fn print(error: &clap::Error) {
