@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use crate::api::builder::RedlockBuilder;
+use crate::api::lock::handle::LockHandle;
 pub use crate::api::once::name::{parse_job_lock, parse_slot_lock};
 use crate::api::once::{name as job_name, slot};
 use crate::api::redlock::Redlock;
@@ -34,6 +35,11 @@ pub fn start_client(
     builder: RedlockBuilder,
 ) -> Result<(Redlock, impl Future<Output = Result<(), ConnectError>>), ConnectError> {
     builder.start()
+}
+
+/// Whether too few nodes have confirmed the release of this lock, or of one in its set.
+pub fn is_release_unconfirmed(lock: &LockHandle) -> bool {
+    lock.locks().any(|lock| lock.is_release_unconfirmed())
 }
 
 /// Whether one of the addresses is `memory://`.
