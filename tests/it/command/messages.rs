@@ -11,7 +11,7 @@ use harness::{Cluster, Server, promptly, until};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{bash, on_thread, redlock, run};
+use super::{bash, group_of_program, on_thread, output_of, redlock, run};
 
 #[tokio::test]
 async fn wrong_command_line_gets_advice_for_its_mistake() {
@@ -258,4 +258,30 @@ async fn waiting_command_names_the_server_that_refuses_locks() {
     cluster.servers[0].type_in::<()>("CONFIG SET maxmemory 0").await;
     let ended = on_thread(move || command.wait()).await;
     assert!(ended.expect("an exit code").success(), "the lock is free again");
+}
+
+#[tokio::test]
+async fn failed_release_gives_one_warning_and_keeps_the_exit_code() {
+    let kinds = [
+        "run a",
+        "run a --fenced",
+        "run a --at-most 2",
+        "run a --read",
+        "run a --write",
+        "once a --slot 1 --no-overlap",
+    ];
+    futures::future::join_all(kinds.map(async |kind| {
+        let cluster = Cluster::start(1).await;
+        let mut command = redlock(&cluster);
+        command.args(kind.split(' ')).args(["--ttl", "20s", "--", "sh", "-c", "echo $$; read _; exit 7"]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut command = command.spawn().expect("started");
+        group_of_program(&mut command).await;
+        cluster.servers[0].pause_writes(Duration::from_secs(60)).await;
+        let output = output_of(command).await;
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(7), "{kind}: {error}");
+        assert_eq!(error.matches("the release of a was not confirmed").count(), 1, "{kind}: {error}");
+    }))
+    .await;
 }

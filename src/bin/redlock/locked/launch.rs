@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use futures::future::join;
-use redlock_quorum::internal::printable;
+use redlock_quorum::internal::{is_release_unconfirmed, printable};
 use redlock_quorum::{AcquireError, ConnectError, LockHandle, LossCause, Redlock, RedlockBuilder, RunError};
 use tokio::time::{sleep, timeout};
 
@@ -17,9 +17,10 @@ use crate::exit::{CommandError, EXIT_STOPPED};
 use crate::locked::connect::{TimeLimit, connect};
 use crate::locked::sighting::Sighting;
 use crate::messages::warn;
-use crate::process::child::{self, Limits, Program, Variables};
+use crate::process::child::{self, Program, Variables};
 use crate::process::ended::Ended;
 use crate::process::signals;
+use crate::process::supervisor::{ForwardTo, Policy};
 use crate::values::{duration, is_unexpanded};
 use crate::voters::{PAUSE, explain_start, why_it_waits};
 
@@ -34,6 +35,10 @@ pub(crate) struct ProgramOptions {
     /// How long the program may continue after the signal TERM or INT. Then it is killed
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     grace: Duration,
+    /// Who gets forwarded signals: the program and its children, as shell scripts need, or only the program,
+    /// as worker pools need. A lost lock and --max-time always signal all processes
+    #[arg(long, value_name = "WHOM", value_enum, default_value_t = ForwardTo::Group)]
+    forward_to: ForwardTo,
     /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of the wait. It does not run beside a holder that was just seen
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = IfUnreachable::Fail)]
     if_unreachable: IfUnreachable,
@@ -120,7 +125,12 @@ impl<'a> Launch<'a> {
                 never = explain_later => never,
             }
         };
-        signals::release_on_signal(redlock, || self.has_started(), explained).await
+        let result = signals::release_on_signal(redlock, || self.has_started(), explained).await;
+        if self.lock.get().is_some_and(is_release_unconfirmed) {
+            let name = printable(&self.variables.name);
+            warn(format_args!("the release of {name} was not confirmed: the lock may stay until it expires"));
+        }
+        result
     }
 
     async fn explain_start_in_time(&self, redlock: &Redlock) {
@@ -220,8 +230,8 @@ impl<'a> Launch<'a> {
 
     async fn run(&self, lock: Option<&LockHandle>) -> Ended {
         let program = Program { words: &self.options.program, variables: &self.variables };
-        let limits = Limits { max_time: self.options.max_time, grace: self.options.grace };
-        child::run(&program, lock, limits).await
+        let ProgramOptions { max_time, grace, forward_to, .. } = *self.options;
+        child::run(&program, lock, Policy { max_time, grace, forward_to }).await
     }
 }
 

@@ -1,9 +1,12 @@
-//! Unix processes, signals and the terminal. Start with `child.rs`, which ends the program before its lock expires.
+//! Unix processes, signals and the terminal. `child.rs` starts the program, and `supervisor.rs` ends it before
+//! its lock expires. `members.rs` finds its processes.
 
 pub(crate) mod child;
 pub(crate) mod ended;
 pub(crate) mod init;
+mod members;
 pub(crate) mod signals;
+pub(crate) mod supervisor;
 mod table;
 pub(crate) mod terminal;
 pub(crate) mod watchdog;

@@ -1,45 +1,139 @@
-//! The process table. Only known on Linux: on other systems, it is empty.
+//! The process table. Only Linux shows all details. Reading it can take long on a large machine.
 
-use rustix::process::Pid;
+use std::io::Read;
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::process::{Pid, getpid};
+use rustix::time::{ClockId, clock_gettime};
+
+/// The unit of start times in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
 
 /// A process that still runs.
+#[derive(Clone)]
 pub(crate) struct Process {
-    pub(crate) id: i32,
+    pub(crate) id: Pid,
     pub(crate) name: String,
-    group: i32,
-    session: i32,
+    /// `None` if the group belongs to an outer PID namespace.
+    pub(crate) group: Option<Pid>,
+    pub(crate) origin: Option<Origin>,
+}
+
+/// Where and when a process has started. Only known on Linux.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Origin {
+    pub(crate) session: i32,
+    /// Clock ticks since the start of the machine.
+    pub(crate) started_at: u128,
 }
 
 impl Process {
-    /// Returns the processes in the session of this one. Daemons have their own.
-    pub(crate) fn of_session() -> Vec<Process> {
-        let (Some(own), Ok(entries)) = (Process::read("self"), std::fs::read_dir("/proc")) else {
-            return Vec::new();
-        };
-        let processes = entries.filter_map(|entry| Process::read(entry.ok()?.file_name().to_str()?));
-        processes.filter(|process| process.session == own.session).collect()
+    pub(crate) fn all() -> Vec<Process> {
+        let is_linux = cfg!(any(target_os = "linux", target_os = "android"));
+        let table = if is_linux { Process::all_in_proc() } else { Process::all_in_ps() };
+        table.unwrap_or_default()
     }
 
-    fn read(id: &str) -> Option<Process> {
-        let state = std::fs::read(format!("/proc/{id}/stat")).ok()?;
-        let state = String::from_utf8_lossy(&state);
-        // For example `4711 (sleep) S 1 4710 4700 ..`: the id, the name, the state, the parent, the group and the session. The name can
-        // contain anything.
-        let (start, fields) = state.rsplit_once(") ")?;
+    fn all_in_proc() -> Option<Vec<Process>> {
+        // If `/proc` belongs to another PID namespace, a signal to one of its ids would hit a foreign process.
+        Process::read("self").filter(|own| own.id == getpid())?;
+        let names = std::fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.file_name());
+        Some(names.filter_map(|name| Process::read(name.to_str()?)).collect())
+    }
+
+    /// Reads the entry `id` of `/proc`.
+    pub(crate) fn read(id: &str) -> Option<Process> {
+        // One read gives the whole line. `fs::read` would need several for each process of the machine.
+        let mut line = [0; 2048];
+        let length = std::fs::File::open(format!("/proc/{id}/stat")).ok()?.read(&mut line).ok()?;
+        let line = String::from_utf8_lossy(&line[..length]);
+        // For example `4711 (sleep) S 1 4710 4700 ..`. The name can contain anything.
+        let (start, fields) = line.rsplit_once(") ")?;
         let (id, name) = start.split_once(" (")?;
-        let mut fields = fields.split(' ');
-        fields.next().filter(|state| !matches!(*state, "Z" | "X"))?;
-        let (group, session) = (fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?);
-        Some(Process { id: id.parse().ok()?, name: name.to_owned(), group, session })
+        // As numbered in proc_pid_stat(5), where the id is 1, and the name is 2.
+        let field = |number: usize| fields.split(' ').nth(number - 3);
+        field(3).filter(|state| is_alive(state))?;
+        let group = parse_id(field(5)?);
+        let origin = Origin { session: field(6)?.parse().ok()?, started_at: field(22)?.parse().ok()? };
+        Some(Process { id: parse_id(id)?, name: name.to_owned(), group, origin: Some(origin) })
     }
 
-    pub(crate) fn is_in(&self, group: Pid) -> bool {
-        self.group == group.as_raw_nonzero().get()
+    fn all_in_ps() -> Option<Vec<Process>> {
+        let options = ["-A", "-o", "pid=", "-o", "pgid=", "-o", "stat=", "-o", "comm="];
+        let output = Command::new("/bin/ps").args(options).output().ok()?;
+        Some(String::from_utf8_lossy(&output.stdout).lines().filter_map(Process::parse_ps).collect())
     }
 
-    /// Returns whether the process was started with a `NAME=value` that begins with this string.
-    pub(crate) fn has_variable(&self, start: &str) -> bool {
-        let variables = std::fs::read(format!("/proc/{}/environ", self.id)).unwrap_or_default();
-        variables.split(|byte| *byte == 0).any(|variable| variable.starts_with(start.as_bytes()))
+    fn parse_ps(line: &str) -> Option<Process> {
+        let mut fields = line.split_whitespace();
+        let id = parse_id(fields.next()?)?;
+        let group = parse_id(fields.next()?);
+        fields.next().filter(|state| is_alive(state))?;
+        Some(Process { id, name: fields.collect::<Vec<_>>().join(" "), group, origin: None })
+    }
+
+    /// Whether the same process is known to still run in the same group. Much cheaper than the whole table.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        let present = Process::read(&self.id.as_raw_nonzero().to_string());
+        present.is_some_and(|present| present.origin == self.origin && present.group == self.group)
+    }
+
+    /// Returns the value of a variable at the start of the process.
+    pub(crate) fn variable(&self, name: &str) -> Option<String> {
+        let variables = self.file("environ")?;
+        let value = variables.split('\0').find_map(|variable| variable.strip_prefix(name)?.strip_prefix('='));
+        value.map(str::to_owned)
+    }
+
+    pub(crate) fn has_first_argument(&self, argument: &str) -> bool {
+        self.file("cmdline").is_some_and(|words| words.split('\0').nth(1) == Some(argument))
+    }
+
+    fn file(&self, name: &str) -> Option<String> {
+        let bytes = std::fs::read(format!("/proc/{}/{name}", self.id.as_raw_nonzero())).ok()?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    }
+}
+
+/// The time since the start of the machine. The same for all processes, and it continues in a suspend.
+pub(crate) fn now() -> Duration {
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let time = clock_gettime(ClockId::Boottime);
+    #[cfg(not(any(target_os = "linux", target_os = "android")))]
+    let time = clock_gettime(ClockId::Monotonic);
+    Duration::new(
+        u64::try_from(time.tv_sec).unwrap_or_default(),
+        u32::try_from(time.tv_nsec).unwrap_or_default(),
+    )
+}
+
+/// Waits for the next clock tick, and returns it. Only processes that start afterwards have this start time.
+pub(crate) fn next_tick() -> u128 {
+    let elapsed = now().as_nanos() % TICK.as_nanos();
+    std::thread::sleep(TICK - Duration::from_nanos(elapsed.try_into().expect("less than a tick")));
+    now().as_nanos() / TICK.as_nanos()
+}
+
+/// The group of a process that is just being removed is -1.
+fn parse_id(text: &str) -> Option<Pid> {
+    text.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw)
+}
+
+fn is_alive(state: &str) -> bool {
+    !state.starts_with(['Z', 'X'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_of_ps_is_parsed_unless_it_shows_a_zombie() {
+        let process = Process::parse_ps("  4711  4710 S+   my filter").expect("it runs");
+        assert_eq!(Some(process.id), Pid::from_raw(4711));
+        assert_eq!(process.group, Pid::from_raw(4710));
+        assert_eq!(process.name, "my filter");
+        assert!(Process::parse_ps("  4711  4710 Z+   gzip").is_none());
     }
 }

@@ -30,6 +30,12 @@ pub(crate) fn is_available() -> bool {
     foreground().is_some_and(|group| group == getpgrp())
 }
 
+/// Returns whether Ctrl-C reaches this command, even if its standard input is redirected.
+pub(crate) fn is_in_foreground() -> bool {
+    std::fs::File::open("/dev/tty")
+        .is_ok_and(|terminal| tcgetpgrp(terminal).is_ok_and(|group| group == getpgrp()))
+}
+
 /// Returns the process group that has the terminal. `None` if the standard input is not a terminal.
 fn foreground() -> Option<Pid> {
     tcgetpgrp(std::io::stdin()).ok()

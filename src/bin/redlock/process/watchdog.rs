@@ -2,40 +2,36 @@
 //!
 //! The watchdog leads the process group of the program. All processes that the program starts are in this group, unless they leave it.
 //!
-//! If the program is another `redlock`, or starts one, the inner program has its own group, which the outer command does not signal. So
-//! the watchdog of a nested command kills its group as soon as that command dies, and the outer command waits for this before its release.
+//! If the program is another `redlock`, or starts one, the inner program has its own watchdog. That one kills
+//! it as soon as the inner command dies, and the outer command waits for this before its release.
 
 use std::io::{BufRead, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, ExitCode, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_current_process_group, kill_process_group, test_kill_process_group};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::process::{Pid, Signal, getpid, setpgid, test_kill_process_group};
+use tokio::sync::oneshot;
 
+use crate::process::members::{Broadcast, Member, Members, PIDS, Reach, WATCHDOG};
 use crate::process::signals::{FORWARDED, handle};
-use crate::process::table::Process;
+use crate::process::table::now;
 
-/// The first argument of the watchdog.
-const WATCHDOG: &str = "__watchdog";
+/// How long a command waits for killed processes, and for the programs of nested commands. Some never end.
+const MAX_SWEEP: Duration = Duration::from_secs(2);
 
-/// The variable with the process ids of all commands that a process runs under, from the outermost to the innermost.
-const PIDS: &str = "REDLOCK_PIDS";
-
-/// How long a command waits for the programs of nested commands. One that has left the process group is not killed, and may never end.
-const MAX_NESTED_WAIT: Duration = Duration::from_secs(2);
-
-/// The process group of the program. A drop kills all its processes, also those that the program has left behind.
+/// The process group of the program. A drop kills all processes of the program, also in its other groups.
 pub(crate) struct ProcessGroup {
     watchdog: Child,
     /// The watchdog reads deadlines from this pipe. If the pipe closes, the main process has died.
     deadlines: ChildStdin,
     id: Pid,
-    /// Some programs, such as `timeout`, start a group of their own. It has the id of the program.
-    program: Option<Pid>,
+    pub(crate) members: Members,
     deadline: Duration,
+    is_swept: bool,
 }
 
 impl ProcessGroup {
@@ -47,7 +43,8 @@ impl ProcessGroup {
         watchdog.stdout.take().expect("a pipe").read_exact(&mut [0])?;
         let deadlines = watchdog.stdin.take().expect("a pipe");
         let id = Pid::from_child(&watchdog);
-        Ok(ProcessGroup { watchdog, deadlines, id, program: None, deadline: now() })
+        let members = Members::new(id, pids());
+        Ok(ProcessGroup { watchdog, deadlines, id, members, deadline: now(), is_swept: false })
     }
 
     /// Lets a program start in this group.
@@ -55,9 +52,9 @@ impl ProcessGroup {
         program.process_group(self.id.as_raw_nonzero().get()).env(PIDS, pids());
     }
 
-    /// Must be called when the program has started, before the next deadline is set.
-    pub(crate) fn set_program(&mut self, program: Pid) {
-        self.program = Some(program);
+    /// Call this once the first process is reaped. Unless a group keeps its id, a foreign process can get it.
+    pub(crate) fn forget_ended_program(&mut self) {
+        self.members.program.take_if(|group| test_kill_process_group(*group).is_err());
     }
 
     pub(crate) fn id(&self) -> Pid {
@@ -68,54 +65,58 @@ impl ProcessGroup {
     pub(crate) fn set_deadline(&mut self, remaining: Duration) {
         self.deadline = now() + remaining;
         // If the watchdog has died, this process still ends the group.
-        let program = Pid::as_raw(self.program);
+        let program = Pid::as_raw(self.members.program);
         let _ = writeln!(self.deadlines, "{} {program}", self.deadline.as_millis());
     }
 
-    pub(crate) fn signal(&self, kind: Signal) {
-        for group in self.groups() {
-            let _ = kill_process_group(group, kind);
-        }
+    /// The scan begins when the future is polled.
+    pub(crate) fn scan(&self) -> impl Future<Output = Vec<Member>> + use<> {
+        let members = self.members.clone();
+        on_thread(move || members.scan())
     }
 
-    /// Returns the names of the processes that still run, except the watchdog. Only known on Linux.
-    pub(crate) fn processes(&self) -> Vec<String> {
-        let is_ours = |process: &Process| {
-            process.id != self.id.as_raw_nonzero().get() && self.groups().any(|group| process.is_in(group))
-        };
-        let processes = Process::of_session().into_iter().filter(is_ours);
-        processes.map(|process| format!("{} (process {})", process.name, process.id)).collect()
+    /// Like [`scan`](Self::scan), but returns `known` while all of them still run.
+    pub(crate) fn scan_if_changed(&self, known: Vec<Member>) -> impl Future<Output = Vec<Member>> + use<> {
+        let members = self.members.clone();
+        on_thread(move || if known.iter().all(Member::is_unchanged) { known } else { members.scan() })
     }
 
-    /// Waits until the watchdogs of nested commands have killed their programs. Only possible on Linux.
-    fn wait_for_nested(&self) {
-        // The lock is not renewed meanwhile, and must stay valid for the release.
-        let end = now() + MAX_NESTED_WAIT.min(self.deadline.saturating_sub(now()) / 2);
-        let nested = format!("{PIDS}={} ", pids());
-        while now() < end && Process::of_session().iter().any(|process| process.has_variable(&nested)) {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+    /// Kills the known groups and the watchdog.
+    pub(crate) fn kill(&mut self, reach: Reach) {
+        self.members.signal(reach, Signal::KILL);
+        let _ = self.watchdog.wait();
     }
 
-    fn groups(&self) -> impl Iterator<Item = Pid> {
-        self.program.into_iter().chain([self.id])
+    /// See [`Members::sweep`]. Afterwards, the lock can be released, and a drop kills nothing.
+    pub(crate) async fn sweep(&mut self, reach: Reach) {
+        let members = self.members.clone();
+        let max_wait = self.time_to_sweep();
+        on_thread(move || members.sweep(reach, max_wait)).await;
+        self.is_swept = true;
+    }
+
+    /// The lock must stay valid for the release, even if it is not renewed.
+    fn time_to_sweep(&self) -> Duration {
+        MAX_SWEEP.min(self.deadline.saturating_sub(now()) / 2)
     }
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        self.signal(Signal::KILL);
-        let _ = self.watchdog.wait();
-        self.wait_for_nested();
-        // A killed process first finishes its current system call, for example a write. The lock must not be released before that.
-        // Limited, because the group also contains ended processes if the system does not remove them.
-        for _ in 0..200 {
-            if self.groups().all(|group| test_kill_process_group(group).is_err()) {
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(1));
+        if !self.is_swept {
+            self.kill(Reach::All);
+            self.members.sweep(Reach::All, self.time_to_sweep());
         }
     }
+}
+
+/// Keeps `work` from delaying renewals. Unlike `spawn_blocking`, does not panic if the program has used up the
+/// limit of threads.
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Clone + Send + 'static) -> T {
+    let (sender, result) = oneshot::channel();
+    let fallback = work.clone();
+    let _ = std::thread::Builder::new().spawn(move || sender.send(work()));
+    result.await.unwrap_or_else(|_| fallback())
 }
 
 /// Returns the value of [`PIDS`] for the watchdog and the program.
@@ -138,19 +139,7 @@ pub(crate) fn this_program(process: &str) -> std::io::Result<PathBuf> {
     if program.exists() { Ok(program) } else { std::env::current_exe() }
 }
 
-/// The time since the start of the machine. The same for all processes, and it continues in a suspend.
-fn now() -> Duration {
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    let time = clock_gettime(ClockId::Boottime);
-    #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    let time = clock_gettime(ClockId::Monotonic);
-    Duration::new(
-        u64::try_from(time.tv_sec).unwrap_or_default(),
-        u32::try_from(time.tv_nsec).unwrap_or_default(),
-    )
-}
-
-/// Runs as the watchdog, if this process was started as one. Ends its own process group when the deadline has passed.
+/// Runs as the watchdog, if this process was started as one. Ends the program when the deadline has passed.
 pub(crate) fn run() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next()? != WATCHDOG {
@@ -176,37 +165,69 @@ pub(crate) fn run() -> Option<ExitCode> {
         Some((Duration::from_millis(deadline.parse().ok()?), Pid::from_raw(program.parse().ok()?)))
     };
     // Without a first deadline, the program has not started.
-    let (mut deadline, mut program) = read(deadlines.recv().ok()?)?;
-    let is_nested = std::env::var(PIDS).is_ok_and(|pids| pids.contains(' '));
+    let (mut deadline, program) = read(deadlines.recv().ok()?)?;
+    let pids = std::env::var(PIDS).ok()?;
+    let is_nested = pids.contains(' ');
+    let mut members = Members::new(getpid(), pids);
+    members.program = program;
     let mut has_asked = false;
+    let mut scan = None;
     loop {
         let next = if has_asked { deadline } else { deadline.saturating_sub(grace) };
         match deadlines.recv_timeout(next.saturating_sub(now())) {
-            Ok(line) => (deadline, program) = read(line).unwrap_or((deadline, program)),
+            Ok(line) => (deadline, members.program) = read(line).unwrap_or((deadline, members.program)),
             // The main process was stopped. It may continue later, but the lock expires before that.
             Err(RecvTimeoutError::Timeout) if !has_asked => {
                 has_asked = true;
-                signal_all(program, Signal::TERM);
+                scan = terminate(&members);
             }
             Err(RecvTimeoutError::Timeout) => break,
             // The main process has died. The outer command may have killed it, so the outer lock has no time left.
             Err(RecvTimeoutError::Disconnected) if is_nested => break,
             // The main process has died.
             Err(RecvTimeoutError::Disconnected) => {
-                signal_all(program, Signal::TERM);
+                scan = terminate(&members);
                 std::thread::sleep(grace.min(deadline.saturating_sub(now())));
                 break;
             }
         }
     }
-    signal_all(program, Signal::KILL);
+    // The groups that have got TERM must not wait for another scan.
+    if let Some(Ok(mut found)) = scan.filter(JoinHandle::is_finished).map(JoinHandle::join) {
+        found.retain(Member::is_unchanged);
+        members.remember(&found);
+    }
+    kill(&members);
     Some(ExitCode::SUCCESS)
 }
 
-/// Sends a signal to the group of the program, if it has its own, and to the group of this process.
-fn signal_all(program: Option<Pid>, kind: Signal) {
-    if let Some(program) = program {
-        let _ = kill_process_group(program, kind);
+/// Sends TERM to all processes. Scans on another thread, so that a slow scan cannot delay KILL.
+fn terminate(members: &Members) -> Option<JoinHandle<Vec<Member>>> {
+    let broadcast = Broadcast::begin(members, Signal::TERM);
+    let members = members.clone();
+    let scan = move || {
+        let found = members.scan();
+        broadcast.complete(&found);
+        found
+    };
+    std::thread::Builder::new().spawn(scan).ok()
+}
+
+fn kill(members: &Members) {
+    // If this fails, the watchdog dies with its group. So it must first kill the others that it can find.
+    if leave_group().is_err() {
+        members.kill_other_groups();
     }
-    let _ = kill_current_process_group(kind);
+    members.signal(Reach::All, Signal::KILL);
+    members.sweep(Reach::All, Duration::ZERO);
+}
+
+/// Lets the watchdog survive the KILL for its group. Only after that can a scan find all other groups, because
+/// a script that still runs starts new ones.
+fn leave_group() -> std::io::Result<()> {
+    // A leader cannot start another group, but can join that of a child, even if the child is a zombie.
+    let mut command = this_command()?;
+    command.arg("--version").env_remove(PIDS).stdout(Stdio::null()).process_group(0);
+    let child = command.spawn()?;
+    Ok(setpgid(None, Some(Pid::from_child(&child)))?)
 }

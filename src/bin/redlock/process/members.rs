@@ -1,0 +1,207 @@
+//! Finds and signals the processes of a program, for the command and for its watchdog.
+//!
+//! Most are in the process group of the watchdog. But `timeout` and `set -m` start other groups, which a scan
+//! finds on Linux by the variable [`PIDS`]. Daemons have their own session, and are left alone.
+//! Signals go to whole groups, so that a process cannot miss one by a fork.
+
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+
+use crate::process::table::{Origin, Process, next_tick};
+
+/// The variable with the process ids of all commands that a process runs under, the outermost first.
+pub(crate) const PIDS: &str = "REDLOCK_PIDS";
+
+/// The first argument of a watchdog.
+pub(crate) const WATCHDOG: &str = "__watchdog";
+
+/// How long a killed group may take to disappear. It never does if nobody reaps its zombies.
+const MAX_REAP_WAIT: Duration = Duration::from_millis(200);
+
+const KILL_POLL: Duration = Duration::from_millis(1);
+
+/// Which process groups of the program are meant.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Reach {
+    /// The group of the watchdog, and that of the first process.
+    Main,
+    All,
+}
+
+/// What a process group is to this command. If its processes differ, the last variant wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    /// The program has started it.
+    Other,
+    /// It runs under a nested command, which forwards signals. So it gets only KILL from this one.
+    Nested,
+    /// It ends by itself when its command dies, after killing groups that only it may know.
+    NestedWatchdog,
+    /// It has a process that is older than the program. An earlier command with our id may have left it.
+    Foreign,
+    Main,
+}
+
+/// A process of the program.
+#[derive(Clone)]
+pub(crate) struct Member {
+    process: Process,
+    group: Pid,
+    role: Role,
+}
+
+impl Member {
+    pub(crate) fn is_unchanged(&self) -> bool {
+        self.process.is_unchanged()
+    }
+
+    pub(crate) fn is_within(&self, reach: Reach) -> bool {
+        self.role == Role::Main || self.role == Role::Other && reach == Reach::All
+    }
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (process {})", self.process.name, self.process.id.as_raw_nonzero())
+    }
+}
+
+/// A signal that the main groups have got. The others get it after a scan, which can take long.
+#[must_use]
+pub(crate) struct Broadcast {
+    kind: Signal,
+    tick: u128,
+}
+
+impl Broadcast {
+    pub(crate) fn begin(members: &Members, kind: Signal) -> Self {
+        let tick = next_tick();
+        members.signal(Reach::Main, kind);
+        Broadcast { kind, tick }
+    }
+
+    /// Spares groups that are younger than the signal: a script may have started them to clean up.
+    pub(crate) fn complete(self, found: &[Member]) {
+        let is_older = |member: &&Member| member.process.origin.is_some_and(|it| it.started_at < self.tick);
+        for group in other_groups(found.iter().filter(is_older)) {
+            let _ = kill_process_group(group, self.kind);
+        }
+    }
+}
+
+fn other_groups<'a>(found: impl IntoIterator<Item = &'a Member>) -> HashSet<Pid> {
+    found.into_iter().filter(|member| member.role == Role::Other).map(|member| member.group).collect()
+}
+
+/// What is known about the process groups of a program.
+#[derive(Clone)]
+pub(crate) struct Members {
+    watchdog: Pid,
+    /// That of the watchdog.
+    origin: Option<Origin>,
+    /// The program's value of [`PIDS`].
+    pids: String,
+    /// If the first process starts a group of its own, it has this id.
+    pub(crate) program: Option<Pid>,
+    /// From the last scan. They stay ours even if the processes that show the variable end.
+    others: HashSet<Pid>,
+}
+
+impl Members {
+    pub(crate) fn new(watchdog: Pid, pids: String) -> Self {
+        let origin = Process::read(&watchdog.as_raw_nonzero().to_string()).and_then(|process| process.origin);
+        Members { watchdog, origin, pids, program: None, others: HashSet::new() }
+    }
+
+    /// Returns the processes that still run, except the watchdog. Blocks.
+    pub(crate) fn scan(&self) -> Vec<Member> {
+        let mut processes = Process::all();
+        processes.retain(|process| process.id != self.watchdog);
+        let mut roles = HashMap::new();
+        for process in &processes {
+            let role = roles.entry(process.group).or_insert(None);
+            *role = self.role_of(process).max(*role);
+        }
+        let member = |process: Process| {
+            let role = roles[&process.group].filter(|role| *role != Role::Foreign)?;
+            Some(Member { group: process.group?, role, process })
+        };
+        processes.into_iter().filter_map(member).collect()
+    }
+
+    /// Returns what this process shows about its group.
+    fn role_of(&self, process: &Process) -> Option<Role> {
+        let group = process.group?;
+        if self.groups(Reach::Main).any(|main| main == group) {
+            return Some(Role::Main);
+        }
+        let own = self.origin?;
+        let origin = process.origin.filter(|origin| origin.session == own.session)?;
+        if origin.started_at < own.started_at {
+            return Some(Role::Foreign);
+        }
+        let Some(pids) = process.variable(PIDS) else {
+            return self.others.contains(&group).then_some(Role::Other);
+        };
+        match pids.strip_prefix(&self.pids)? {
+            "" => Some(Role::Other),
+            more_digits if !more_digits.starts_with(' ') => None,
+            _ if process.has_first_argument(WATCHDOG) => Some(Role::NestedWatchdog),
+            _ => Some(Role::Nested),
+        }
+    }
+
+    /// Lets signals reach the groups that a scan has found. Ids are reused, so the scan must be recent.
+    pub(crate) fn remember(&mut self, found: &[Member]) {
+        self.others = other_groups(found);
+    }
+
+    pub(crate) fn signal(&self, reach: Reach, kind: Signal) {
+        for group in self.groups(reach) {
+            let _ = kill_process_group(group, kind);
+        }
+    }
+
+    pub(crate) fn kill_other_groups(&self) {
+        for group in other_groups(&self.scan()) {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+
+    /// Call this after KILL. Kills the groups that were not known yet, and blocks until all have ended, also
+    /// those of nested commands. A killed process first finishes its system call, for example a write.
+    pub(crate) fn sweep(&self, reach: Reach, max_wait: Duration) {
+        let mut killed: HashSet<Pid> = self.groups(reach).collect();
+        let end = Instant::now() + max_wait;
+        loop {
+            let mut found = self.scan();
+            found.retain(|member| reach == Reach::All || member.role != Role::Other);
+            // A new group may have started yet another one since the scan.
+            let mut has_new_group = false;
+            for member in &found {
+                if reach == Reach::All && member.role != Role::NestedWatchdog {
+                    let _ = kill_process_group(member.group, Signal::KILL);
+                    has_new_group |= killed.insert(member.group);
+                }
+            }
+            if found.is_empty() || !has_new_group && Instant::now() >= end {
+                break;
+            }
+            std::thread::sleep(KILL_POLL);
+        }
+        // The table can be missing, and does not show the last threads of a process.
+        let end = Instant::now() + MAX_REAP_WAIT;
+        while Instant::now() < end && killed.iter().any(|group| test_kill_process_group(*group).is_ok()) {
+            std::thread::sleep(KILL_POLL);
+        }
+    }
+
+    /// The main groups come first. Otherwise, a script could see the end of a step, and start the next one.
+    fn groups(&self, reach: Reach) -> impl Iterator<Item = Pid> {
+        let others = self.others.iter().copied().filter(move |_| reach == Reach::All);
+        self.program.into_iter().chain([self.watchdog]).chain(others)
+    }
+}
