@@ -18,13 +18,14 @@ use crate::values::{escaped_name, permits};
     after_help = format!("\
 Examples:
   # the same line in the crontab of every machine; one machine sends the report
-  */5 * * * *  redlock once report --every 5m --no-overlap -- /srv/report.sh
+  # --max-time ends a hung run: set it far above the longest normal one
+  */5 * * * *  redlock once report --every 5m --no-overlap --max-time 1h -- /srv/report.sh
 
   # a migration in the start script of every replica; one runs it, the others wait
-  redlock once migrate --slot v42 --wait -- ./manage.py migrate
+  redlock once migrate --slot v42 --no-overlap --wait -- ./manage.py migrate
 
   # one worker runs, the others wait until it ends
-  redlock run beat -- celery -A shop beat
+  redlock run worker --forward-to program -- celery -A shop worker
 
   # three exports run at the same time, on all machines together
   redlock run exports --at-most 3 -- ./export
@@ -136,7 +137,8 @@ The program:
   gets the signals TERM, INT, HUP, QUIT, USR1 and USR2 that this command gets
   gets TERM if the lock cannot be renewed, and has up to a quarter of the ttl to end
   can read from the terminal, unless this command runs in the background
-When it ends, the processes that it has started are killed. Daemons continue.
+If it is stopped, its processes end before the lock does. Daemons continue.
+If it ends by itself, the rest of its process group is killed after 2s, or a shorter --grace.
 It can be another 'redlock run' or 'redlock once', if REDLOCK_PIDS is passed on.";
 
 const ESCAPED_HELP: &str =

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use harness::{Cluster, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{all_succeed, group_of_program, on_thread, redlock};
+use super::{all_succeed, group_of_program, on_thread, output_of, redlock};
 
 /// systemd sends TERM to stop a service. Other exit codes than these mean a failure.
 #[tokio::test]
@@ -37,17 +37,14 @@ impl Machine<'_> {
     fn start(&self, recipe: &str) -> Child {
         let folder = self.0.servers[0].directory();
         for (program, work) in [
-            ("send-report", "true"),
+            ("report", "true"),
             ("migrate", "sleep 0.3"),
             ("export", "sleep 0.1"),
             ("serve", "true"),
             ("worker", "exec sleep 60"),
         ] {
-            let path = folder.join(program);
-            if !path.exists() {
-                std::fs::write(&path, format!("#!/bin/sh\necho {program} >> log\n{work}\n")).expect("a file");
-                std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))
-                    .expect("our file");
+            if !folder.join(program).exists() {
+                self.install(program, work);
             }
         }
         let command = Path::new(env!("CARGO_BIN_EXE_redlock")).parent().expect("a folder").display();
@@ -57,6 +54,13 @@ impl Machine<'_> {
         // On a busy machine, the servers answer late.
         shell.env("REDLOCK_NODES", self.0.addresses().join(","));
         shell.spawn().expect("started")
+    }
+
+    fn install(&self, program: &str, work: &str) {
+        let path = self.0.servers[0].directory().join(program);
+        std::fs::write(&path, format!("#!/bin/sh\necho {program} >> log\n{work}\n")).expect("a file");
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+            .expect("our file");
     }
 
     fn log(&self) -> Vec<String> {
@@ -71,7 +75,7 @@ async fn recipe_of_a_cron_job_runs_it_on_one_of_five_machines() {
     let machine = Machine(&cluster);
     let line = recipe("redlock once report");
     all_succeed((0..5).map(|_| machine.start(&line)).collect()).await;
-    assert_eq!(machine.log(), ["send-report"]);
+    assert_eq!(machine.log(), ["report"]);
 }
 
 #[tokio::test]
@@ -81,6 +85,48 @@ async fn recipe_of_a_migration_starts_all_replicas_after_it() {
     let line = recipe("redlock once migrate");
     all_succeed((0..3).map(|_| machine.start(&line)).collect()).await;
     assert_eq!(machine.log(), ["migrate", "serve", "serve", "serve"]);
+}
+
+#[tokio::test]
+async fn recipe_of_a_migration_waits_for_the_previous_version() {
+    let cluster = Cluster::start(1).await;
+    let machine = Machine(&cluster);
+    machine.install("migrate", "timeout 60 sh -c 'until [ -e go ]; do sleep 0.05; done'");
+    let line = recipe("redlock once migrate");
+    let old = machine.start(&line);
+    until("the old version migrates", async || machine.log() == ["migrate"]).await;
+    let new = machine.start(&line.replace("v42", "v43"));
+    let server = &cluster.servers[0];
+    until("the new one waits", async || server.type_in("EXISTS redlock#wait:once:migrate").await).await;
+    assert_eq!(machine.log(), ["migrate"]);
+    std::fs::write(server.directory().join("go"), "").expect("a file");
+    all_succeed(vec![old, new]).await;
+    assert_eq!(machine.log().len(), 4);
+}
+
+#[tokio::test]
+async fn recipe_of_a_cron_job_runs_again_after_a_hung_run() {
+    let cluster = Cluster::start(1).await;
+    let machine = Machine(&cluster);
+    machine.install("report", "sleep 100");
+    let line = recipe("redlock once report");
+    let hung = machine.start(&line.replace("--max-time 1h", "--max-time 1s"));
+    assert_eq!(output_of(hung).await.status.code(), Some(124));
+    machine.install("report", "echo sent >> log");
+    all_succeed(vec![machine.start(&line)]).await;
+    assert_eq!(machine.log().pop().as_deref(), Some("sent"));
+}
+
+#[tokio::test]
+async fn recipe_of_a_slow_filter_gives_a_whole_archive() {
+    let cluster = Cluster::start(1).await;
+    let machine = Machine(&cluster);
+    machine.install("dump", "echo rows");
+    let script = ["exec 3> ", "./dump |", "exec 3>&-"].map(recipe).join("\n");
+    let line =
+        format!("redlock run a -- bash -c 'gzip() {{ sleep 3; cat; }}; {script}' && cat dump.gz >> log");
+    all_succeed(vec![machine.start(&line)]).await;
+    assert_eq!(machine.log(), ["dump", "rows"]);
 }
 
 #[tokio::test]
