@@ -122,7 +122,7 @@ fn container_user_has_the_documented_rights() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/redis-cluster/server/users.acl");
     let users = std::fs::read_to_string(path).expect("a list of users");
     let rules = documented_line().replace("ACL SETUSER ", "user ").replace(" >PASSWORD", "");
-    assert_eq!(users, format!("user default off\n{rules} +config|get\n"));
+    assert_eq!(users, format!("user default off ~* &* +@all\n{rules} +config|get\n"));
 }
 
 #[tokio::test]
