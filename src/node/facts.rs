@@ -86,8 +86,16 @@ pub(crate) struct ServerInfo {
     pub always_master: bool,
     /// If the node has `appendfsync_always`: which setting of the server contradicts it.
     pub contradicting_setting: Option<String>,
+    /// The server has probably not replayed all of its append-only file. `false` proves nothing.
+    pub has_dropped_writes: bool,
     pub missing: Option<Missing>,
 }
+
+/// What the log and the diagnosis say about [`ServerInfo::has_dropped_writes`].
+pub(crate) const DROPPED_WRITES: &str = "has probably dropped writes when it replayed its append-only file, \
+    because the user default lacks ACL permissions (INFO shows unexpected_error_replies)";
+pub(crate) const DROPPED_WRITES_REMEDY: &str = "configure `user default off ~* &* +@all`, and restart the \
+    server; until then, it can lose locks in a restart, and appendfsync_always is ignored";
 
 /// What restart protection needs, but a server does not report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +111,11 @@ impl ServerInfo {
     /// replica of KeyDB.
     pub(crate) fn other_role(&self) -> Option<&str> {
         self.role.as_deref().filter(|role| *role != "master")
+    }
+
+    /// Returns whether nothing that the server reports contradicts `appendfsync_always`.
+    pub(crate) fn may_be_durable(&self) -> bool {
+        self.contradicting_setting.is_none() && !self.has_dropped_writes
     }
 
     /// Returns the policy by which the server may evict keys. `None` if it never does.

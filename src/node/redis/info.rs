@@ -15,6 +15,7 @@
 //! | `rdb_last_load_keys_loaded` | keys in the last RDB file that was loaded, at the start or from a master. The rest of an append-only file is not counted. Missing before 7.0 |
 //! | `rdb_last_load_keys_expired` | keys in that file that had expired. They do not count as loaded. Missing before 7.0 |
 //! | `loading`, `errorstat_LOADING` | whether the server is loading data now, and how many commands it has refused for this reason. The latter is missing if there were none since the start or `CONFIG RESETSTAT` |
+//! | `unexpected_error_replies` | commands that have failed in the replay of the append-only file, or in replication. 0 again after `CONFIG RESETSTAT`. Incomplete while the server loads, but the handshake fails then |
 //! | `cluster_enabled` | fixed for a process |
 //! | `db0`, `db1` .. | missing if the database is empty |
 //! | `maxmemory`, `maxmemory_policy` | current settings. A later `CONFIG SET` is noticed after the next connect |
@@ -71,6 +72,7 @@ pub(super) fn parse(info: &Wire, config: &Wire, hello: &Wire, target: &Target) -
         always_master: text("role").as_deref() == Some("master") && was_never_replica,
         contradicting_setting: contradicting_setting(&info, config, target)
             .filter(|_| target.appendfsync_always()),
+        has_dropped_writes: has_dropped_writes(&info),
         missing,
     }
 }
@@ -118,6 +120,13 @@ fn started_unavailable(info: &InfoDict) -> bool {
     let is_set = |name| info.get::<u64>(name).is_some_and(|number| number > 0);
     ["cluster_enabled", "loading", "rdb_last_load_keys_expired"].into_iter().any(is_set)
         || info.get::<String>("errorstat_LOADING").is_some()
+}
+
+/// Redis 7 and Valkey replay a script with several writes as the user `default`, and drop what it may not
+/// run. Without an append-only file, the errors have another cause.
+fn has_dropped_writes(info: &InfoDict) -> bool {
+    let has_errors = info.get::<u64>("unexpected_error_replies").is_some_and(|errors| errors > 0);
+    has_errors && info.get::<u64>("aof_enabled") != Some(0)
 }
 
 /// The question for [`contradicting_setting`]. Servers before 7.0 accept only one pattern.
@@ -231,6 +240,21 @@ mod tests {
             ("errorstat_LOADING:count=3", true),
         ] {
             assert_eq!(started_unavailable(&info(&lines.replace(' ', "\r\n"))), expected, "{lines}");
+        }
+    }
+
+    #[test]
+    fn errors_in_the_replay_of_the_log_count_as_dropped_writes() {
+        for (fields, expected) in [
+            ("aof_enabled:1 unexpected_error_replies:1", true),
+            ("unexpected_error_replies:2", true),
+            ("aof_enabled:1 unexpected_error_replies:0", false),
+            ("aof_enabled:0 unexpected_error_replies:1", false),
+            ("aof_enabled:1", false),
+        ] {
+            let info = of_fields(fields);
+            assert_eq!(info.has_dropped_writes, expected, "{fields}");
+            assert_eq!(info.may_be_durable(), !expected, "{fields}");
         }
     }
 

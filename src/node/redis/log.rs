@@ -11,7 +11,7 @@ use super::state::ConnectionState;
 use super::transport::link::Link;
 use super::waits::Wait;
 use crate::monitoring;
-use crate::node::facts::ServerInfo;
+use crate::node::facts::{DROPPED_WRITES, DROPPED_WRITES_REMEDY, ServerInfo};
 use crate::protocol::restart_check::Reason;
 use crate::system::clock::{Clock, SystemClock};
 
@@ -28,6 +28,7 @@ pub(super) struct NodeLog {
 /// How a server can lose a lock that is held.
 #[derive(PartialEq)]
 enum Risk {
+    DropsWrites,
     Evicts { policy: String },
     Garnet,
     NotDurable { why: String },
@@ -110,6 +111,7 @@ impl Risk {
     fn all_of(info: &ServerInfo) -> Vec<Risk> {
         let risks = [
             info.contradicting_setting.clone().map(|why| Risk::NotDurable { why }),
+            info.has_dropped_writes.then_some(Risk::DropsWrites),
             info.evicts_by().map(|policy| Risk::Evicts { policy: policy.to_owned() }),
             info.is_garnet.then_some(Risk::Garnet),
         ];
@@ -118,6 +120,7 @@ impl Risk {
 
     fn log(&self, node: &str) {
         match self {
+            Risk::DropsWrites => warn!(node, "node {DROPPED_WRITES}: {DROPPED_WRITES_REMEDY}"),
             Risk::Evicts { policy } => {
                 warn!(node, policy, "node may evict locks that are held: set maxmemory-policy to noeviction");
             }
