@@ -71,6 +71,11 @@ impl Process {
         self.signal(Signal::CONT);
     }
 
+    /// Asks for a clean shutdown.
+    pub fn terminate(&self) {
+        self.signal(Signal::TERM);
+    }
+
     /// Kills the process without a clean shutdown.
     pub fn kill(&self) {
         self.signal(Signal::KILL);

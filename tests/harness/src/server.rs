@@ -309,14 +309,16 @@ pub(super) struct Asker(PathBuf);
 
 impl Asker {
     pub(super) async fn ask<T: FromRedisValue>(&self, command: &Cmd) -> redis::RedisResult<T> {
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(PROMPT))
-            .set_response_timeout(Some(PROMPT));
-        let url = format!("redis+unix://{}?user=operator&pass=any", self.0.display());
-        let client = redis::Client::open(url)?;
-        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
-        command.query_async(&mut connection).await
+        ask_at(&format!("redis+unix://{}?user=operator&pass=any", self.0.display()), command).await
     }
+}
+
+pub(super) async fn ask_at<T: FromRedisValue>(url: &str, command: &Cmd) -> redis::RedisResult<T> {
+    let config =
+        AsyncConnectionConfig::new().set_connection_timeout(Some(PROMPT)).set_response_timeout(Some(PROMPT));
+    let client = redis::Client::open(url)?;
+    let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+    command.query_async(&mut connection).await
 }
 
 pub(super) fn typed(line: &str) -> Cmd {

@@ -250,6 +250,19 @@ async fn container_operator_lists_and_releases_locks() {
     assert!(names().await.is_empty());
 }
 
+#[tokio::test]
+async fn container_allows_another_namespace_only_as_documented() {
+    let page = read("deploy/redis-cluster/README.md");
+    let rules = page.split('`').find(|code| code.starts_with("~shop")).expect("the rules");
+    for (rules, is_allowed) in [(String::new(), false), (format!(" {rules}"), true)] {
+        let container = Container::start_with(&rules, &[("REDLOCK_PASSWORD", "secret")], &[]).await;
+        let address = format!("{}&user=locks&pass=secret", container.address());
+        let redlock = builder(&[address]).namespace("shop").connect_lazy().expect("valid settings");
+        let acquired = promptly(redlock.fenced_mutex("job").acquire()).await;
+        assert_eq!(acquired.is_ok(), is_allowed, "{acquired:?}");
+    }
+}
+
 /// Docker Compose passes an unset variable as an empty one.
 #[tokio::test]
 async fn container_with_empty_optional_passwords_adds_no_login() {

@@ -11,6 +11,7 @@ mod managed;
 mod promotion;
 mod reconfigure;
 mod sentinel;
+mod shipped;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
 mod wrong_addresses;

@@ -11,9 +11,11 @@ pub(crate) enum Deployment {
     Sentinel,
     ClusterOneVote,
     ClusterThreeVotes,
+    /// Three servers of `deploy/redis-cluster`, with the addresses and the login of its README.
+    Shipped,
 }
 
-/// `events.rs` describes each of them.
+/// `events.rs` and `shipped.rs` describe them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     Restart,
@@ -23,6 +25,9 @@ pub(crate) enum Event {
     DurableRestart,
     RollingRestart,
     SlowRollingRestart,
+    MajorityRestart,
+    LogRewrite,
+    PasswordRotation,
     DownAndRestart,
     DownAndEmptyRestart,
     OneStaysDown,
@@ -50,7 +55,8 @@ pub(crate) enum Event {
 use Deployment::*;
 use Event::*;
 
-pub(crate) const DEPLOYMENTS: &[Deployment] =
+/// All but `Shipped`, whose servers accept no administrative command.
+const DEPLOYMENTS: &[Deployment] =
     &[OneServer, ThreeServers, MovingAddress, Sentinel, ClusterOneVote, ClusterThreeVotes];
 const INDEPENDENT: &[Deployment] = &[OneServer, ThreeServers];
 const REPLICATED: &[Deployment] = &[MovingAddress, Sentinel, ClusterOneVote, ClusterThreeVotes];
@@ -59,6 +65,7 @@ const CLUSTERS: &[Deployment] = &[ClusterOneVote, ClusterThreeVotes];
 /// Each event, and where it applies. The longest ones start first.
 pub(crate) const EVENTS: &[(Event, &[Deployment])] = &[
     (ChangeMaxTtl, INDEPENDENT),
+    (PasswordRotation, &[Shipped]),
     (ReplaceServer, INDEPENDENT),
     (AddServers, INDEPENDENT),
     (UnplannedFailover, REPLICATED),
@@ -70,7 +77,10 @@ pub(crate) const EVENTS: &[(Event, &[Deployment])] = &[
     (PowerFailureStrict, INDEPENDENT),
     (ShortLivedClients, DEPLOYMENTS),
     (DurableRestart, DEPLOYMENTS),
-    (RollingRestart, &[ThreeServers]),
+    (DurableRestart, &[Shipped]),
+    (MajorityRestart, &[Shipped]),
+    (LogRewrite, &[Shipped]),
+    (RollingRestart, &[ThreeServers, Shipped]),
     (SlowRollingRestart, &[ThreeServers]),
     (DownAndRestart, &[ThreeServers]),
     (DownAndEmptyRestart, &[ThreeServers]),
@@ -91,6 +101,7 @@ pub(crate) const EVENTS: &[(Event, &[Deployment])] = &[
 
 /// The short form: each deployment, with the events that move or lose its keys.
 pub(crate) const SHORT: &[Cell] = &[
+    Cell(Shipped, PasswordRotation),
     Cell(ClusterThreeVotes, MoreMasters),
     Cell(ClusterThreeVotes, UnplannedFailover),
     Cell(OneServer, ReplaceServer),
@@ -99,6 +110,7 @@ pub(crate) const SHORT: &[Cell] = &[
     Cell(ClusterOneVote, Restart),
     Cell(MovingAddress, PlannedFailover),
     Cell(MovingAddress, LosslessFailover),
+    Cell(Shipped, MajorityRestart),
     Cell(ThreeServers, Restart),
     Cell(ThreeServers, OneStaysDown),
     Cell(OneServer, PowerFailureStrict),
@@ -140,15 +152,16 @@ impl Cell {
 
     /// Whether the masters have `appendfsync always`.
     pub(crate) fn is_durable(self) -> bool {
-        matches!(
-            self.1,
-            DurableRestart
-                | RollingRestart
-                | SlowRollingRestart
-                | DownAndRestart
-                | OneStaysDown
-                | ShortLivedClients
-        )
+        self.0 == Shipped
+            || matches!(
+                self.1,
+                DurableRestart
+                    | RollingRestart
+                    | SlowRollingRestart
+                    | DownAndRestart
+                    | OneStaysDown
+                    | ShortLivedClients
+            )
     }
 
     /// Whether the holder must keep each of its locks, and stay the leader.
@@ -156,7 +169,7 @@ impl Cell {
         match self.1 {
             Stalls | PausedWrites | Distance => true,
             ShortLivedClients => false,
-            _ => self.is_durable() && INDEPENDENT.contains(&self.0),
+            _ => self.is_durable() && matches!(self.0, OneServer | ThreeServers | Shipped),
         }
     }
 

@@ -17,10 +17,10 @@ use crate::servers::{Servers, info};
 use crate::slots;
 
 /// The default of the clients.
-const MAX_TTL: Duration = Duration::from_secs(10);
+pub(crate) const MAX_TTL: Duration = Duration::from_secs(10);
 
 /// How long a crashed server is down.
-const DOWN: Duration = Duration::from_secs(1);
+pub(crate) const DOWN: Duration = Duration::from_secs(1);
 
 const DURABLE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 
@@ -29,7 +29,7 @@ pub(crate) async fn prepare(cell: Cell, servers: &mut Servers) {
     if cell.1 == Event::StartWithOneDown {
         servers.first().kill();
     }
-    if cell.is_durable() {
+    if cell.is_durable() && cell.0 != Deployment::Shipped {
         for master in servers.masters() {
             master.type_in::<()>("CONFIG SET appendonly yes appendfsync always").await;
             let has_log =

@@ -11,7 +11,8 @@
 //! make no progress. `--load` names the load of a released version, which `tests/versions/build` builds. `--released` names the
 //! folder that this script prints: a mutex of each released version then competes with the [readers].
 //!
-//! The matrix needs `redis-server` 7 or later, or the server program in `REDLOCK_TEST_SERVER`.
+//! The matrix needs `redis-server` 7 or later, or the server program in `REDLOCK_TEST_SERVER`. The cells
+//! `Shipped/` also run on Redis 6.2.
 
 mod cells;
 mod clients;
@@ -21,6 +22,7 @@ mod load;
 mod readers;
 mod run;
 mod servers;
+mod shipped;
 mod slots;
 
 use std::path::{Path, PathBuf};

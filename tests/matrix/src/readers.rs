@@ -1,9 +1,9 @@
 //! The readers and writers of one lock, in several processes. With `--released`, a mutex of each released version joins them,
-//! and a fenced mutex of 0.1.2.
+//! and a fenced mutex of each version since 0.1.2.
 //!
 //! Each process [reports](crate::holds) when its guards were valid. Only two readers may overlap.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use harness::judge::{Hold, Moment, assert_no_violation};
 use harness::load::Kind;
@@ -12,38 +12,53 @@ use crate::HOLDS;
 use crate::cells::{Cell, Deployment, Event};
 use crate::clients::{Clients, wait_until_empty};
 
-/// Each process with its name as a holder.
-pub(crate) struct Readers(Vec<(String, Kind, Clients)>);
+/// 0.1.2. Earlier versions have known bugs, except with plain mutexes on independent servers.
+const FIRST_FOR_ALL_CELLS: &str = "0f72059";
+
+pub(crate) struct Readers {
+    cell: Cell,
+    released: Option<PathBuf>,
+    /// Each process with its name as a holder.
+    processes: Vec<(String, Kind, Clients)>,
+}
 
 impl Readers {
     /// Starts nothing if the cell allows overlaps, changes the settings of its clients, or needs short-lived ones.
     pub(crate) fn start(cell: Cell, nodes: &str, released: Option<&Path>) -> Self {
-        if cell.has_exception()
-            || matches!(
-                cell.1,
-                Event::ReplaceServer | Event::AddServers | Event::ChangeMaxTtl | Event::ShortLivedClients
-            )
-        {
-            return Readers(Vec::new());
-        }
-        let present = [Kind::Read, Kind::Read, Kind::Write, Kind::FencedWrite];
-        let present = present.map(|kind| (std::env::current_exe().expect("this program"), "present", kind));
-        let fenced = released.map(|folder| (folder.join("holds-0f72059"), "0f72059", Kind::Fenced));
-        // In the other deployments, the first released versions have known bugs.
-        let released =
-            released.filter(|_| matches!(cell.0, Deployment::OneServer | Deployment::ThreeServers));
-        let released = released.into_iter().flat_map(|folder| {
-            let versions = include_str!("../../released/commits").lines().map(|commit| &commit[..7]);
-            versions.map(|version| (folder.join(format!("holds-{version}")), version, Kind::Mutex))
-        });
-        let protection = if cell.is_strict() { "strict" } else { "standard" };
-        let processes = present.into_iter().chain(released).chain(fenced).zip(0..).map(
-            |((program, version, kind), number)| {
-                let process = Clients::start(&program, &[HOLDS, &format!("{kind:?}"), nodes, protection]);
-                (format!("{kind:?} #{number} ({version})"), kind, process)
-            },
+        let mut readers = Readers { cell, released: released.map(Path::to_owned), processes: Vec::new() };
+        let changes_clients = matches!(
+            cell.1,
+            Event::ReplaceServer | Event::AddServers | Event::ChangeMaxTtl | Event::ShortLivedClients
         );
-        Readers(processes.collect())
+        if !cell.has_exception() && !changes_clients {
+            readers.deploy(nodes);
+        }
+        readers
+    }
+
+    /// Replaces all processes, and forgets their holds.
+    pub(crate) fn deploy(&mut self, nodes: &str) {
+        self.processes.clear();
+        let protection = if self.cell.is_strict() { "strict" } else { "standard" };
+        let mut start = |program: &Path, version: &str, kind: Kind| {
+            let name = format!("{kind:?} #{} ({version})", self.processes.len());
+            let process = Clients::start(program, &[HOLDS, &format!("{kind:?}"), nodes, protection]);
+            self.processes.push((name, kind, process));
+        };
+        for kind in [Kind::Read, Kind::Read, Kind::Write, Kind::FencedWrite] {
+            start(&std::env::current_exe().expect("this program"), "present", kind);
+        }
+        let Some(folder) = &self.released else { return };
+        let program = |version| folder.join(format!("holds-{version}"));
+        let versions = include_str!("../../released/commits").lines().map(|commit| &commit[..7]);
+        if matches!(self.cell.0, Deployment::OneServer | Deployment::ThreeServers) {
+            for version in versions.clone() {
+                start(&program(version), version, Kind::Mutex);
+            }
+        }
+        for version in versions.skip_while(|version| *version != FIRST_FOR_ALL_CELLS) {
+            start(&program(version), version, Kind::Fenced);
+        }
     }
 
     /// Waits until each process has had a new turn. Returns the number of all holds.
@@ -52,7 +67,7 @@ impl Readers {
         wait_until_empty(&format!("progress {when}"), async || {
             let mut lacking = String::new();
             holds.clear();
-            for (name, kind, process) in &mut self.0 {
+            for (name, kind, process) in &mut self.processes {
                 let answer = process.ask("holds").await;
                 let own: Vec<_> = answer.split_terminator(';').map(|text| parse(text, name, *kind)).collect();
                 if !own.iter().any(|hold| hold.from > since) {

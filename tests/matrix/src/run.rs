@@ -10,7 +10,7 @@ use crate::cells::{Cell, Deployment, Event};
 use crate::clients::Clients;
 use crate::readers::Readers;
 use crate::servers::{Servers, Traffic};
-use crate::{LOAD, events, slots};
+use crate::{LOAD, events, shipped, slots};
 
 /// Longer than the `ttl`, so that a lock that is no longer renewed is lost within this time.
 const AFTERWARDS: Duration = Duration::from_secs(11);
@@ -28,14 +28,17 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
     events::prepare(cell, &mut servers).await;
     let mut clients = Clients::start(load, &[LOAD]);
     let protection = if cell.is_strict() { " restart_protection=strict" } else { "" };
+    if cell.0 == Deployment::Shipped {
+        clients.tell(&format!("parts {}", shipped::PARTS)).await;
+    }
     clients.tell(&format!("deploy {}{protection}", servers.nodes(cell))).await;
     clients.progress("at the start").await;
     let mut readers = Readers::start(cell, &servers.nodes(cell), released);
-    // The servers must be older than `max_ttl`, or the exception for new servers applies.
-    for server in servers.running() {
-        let uptime = server.info("server", "uptime_in_seconds").await.parse().expect("a number");
-        sleep(Duration::from_secs(13_u64.saturating_sub(uptime))).await;
+    if let Servers::Shipped(servers) = &servers {
+        shipped::age_locks(servers).await;
     }
+    // The servers must be older than `max_ttl`, or the exception for new servers applies.
+    sleep(Duration::from_secs(13).saturating_sub(servers.uptime().await)).await;
     clients.progress("before the event").await;
     readers.progress("before the event").await;
 
@@ -43,7 +46,10 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
     if cell.1 != Event::StartWithOneDown {
         clients.tell("measure").await;
     }
-    events::cause(cell, &mut servers, &mut clients).await;
+    match &mut servers {
+        Servers::Shipped(servers) => shipped::cause(cell.1, servers, &mut clients, &mut readers).await,
+        servers => events::cause(cell, servers, &mut clients).await,
+    }
     clients.recovery("after the event").await;
     let recovered = servers.counters().await;
     sleep(AFTERWARDS).await;
@@ -67,8 +73,10 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
 
 /// Returns the traffic for each node.
 fn bounded(Cell(deployment, event): Cell, all: Traffic, max: Traffic, when: &str) -> Traffic {
-    let listed =
-        if matches!(deployment, Deployment::ThreeServers | Deployment::ClusterThreeVotes) { 3 } else { 1 };
+    let listed = match deployment {
+        Deployment::ThreeServers | Deployment::ClusterThreeVotes | Deployment::Shipped => 3,
+        _ => 1,
+    };
     let nodes = match event {
         Event::ReplaceServer => listed + 1,
         Event::AddServers => listed + 2,

@@ -7,7 +7,9 @@ use futures::future::join_all;
 use harness::cluster::RedisCluster;
 use harness::proxy::Proxy;
 use harness::sentinels::Watched;
+use harness::shipped::{self, ShippedServer};
 use harness::{Cluster, Server};
+use redis::InfoDict;
 
 use crate::cells::{Cell, Deployment, Event};
 use crate::clients::wait_for;
@@ -26,6 +28,7 @@ pub(crate) enum Servers {
     },
     Sentinel(Watched),
     Cluster(RedisCluster),
+    Shipped(Vec<ShippedServer>),
 }
 
 impl Servers {
@@ -42,6 +45,12 @@ impl Servers {
                     _ => Vec::new(),
                 };
                 Servers::Independent { servers, listed, proxies }
+            }
+            Deployment::Shipped => {
+                // No user may ask for a rewrite, and the default of 64 MB would take too long.
+                let arguments: &[&str] =
+                    if event == Event::LogRewrite { &["--auto-aof-rewrite-min-size", "128kb"] } else { &[] };
+                Servers::Shipped(join_all((0..3).map(|_| ShippedServer::start(arguments))).await)
             }
             Deployment::MovingAddress => {
                 let (master, replica) = tokio::join!(Server::start(), Server::start());
@@ -74,6 +83,7 @@ impl Servers {
             Servers::Independent { proxies, .. } => {
                 proxies.iter().map(Proxy::address).collect::<Vec<_>>().join(",")
             }
+            Servers::Shipped(servers) => shipped::nodes(servers),
             Servers::MovingAddress { address, .. } => address.address(),
             // The default user, as in the other deployments. Released versions need other ACL permissions.
             Servers::Sentinel(watched) => watched.address().replace("locks:secret@", ""),
@@ -98,6 +108,7 @@ impl Servers {
             Servers::MovingAddress { master, .. } => std::slice::from_mut(master),
             Servers::Sentinel(watched) => std::slice::from_mut(&mut watched.master),
             Servers::Cluster(cluster) => &mut cluster.masters,
+            Servers::Shipped(_) => unreachable!("shipped.rs has their events"),
         }
     }
 
@@ -108,16 +119,31 @@ impl Servers {
             Servers::MovingAddress { master, replica, .. } => vec![master, replica],
             Servers::Sentinel(watched) => vec![&watched.master, &watched.replica],
             Servers::Cluster(cluster) => cluster.members().collect(),
+            Servers::Shipped(_) => unreachable!("shipped.rs has their events"),
         };
         servers.retain(|server| server.is_running());
         servers
     }
 
-    pub(crate) async fn counters(&self) -> Counters {
-        let mut infos: Vec<String> = Vec::new();
-        for server in self.running() {
-            infos.push(info(server).await);
+    /// The `INFO` of each running server, without the Sentinels.
+    async fn infos(&self) -> Vec<String> {
+        match self {
+            Servers::Shipped(servers) => {
+                let command = redis::cmd("INFO");
+                join_all(servers.iter().map(|server| server.ask(&command))).await
+            }
+            _ => join_all(self.running().into_iter().map(info)).await,
         }
+    }
+
+    /// The uptime of the youngest server.
+    pub(crate) async fn uptime(&self) -> Duration {
+        let seconds = |info: &String| InfoDict::new(info).get("uptime_in_seconds").expect("a number");
+        Duration::from_secs(self.infos().await.iter().map(seconds).min().expect("a running server"))
+    }
+
+    pub(crate) async fn counters(&self) -> Counters {
+        let mut infos = self.infos().await;
         if let Servers::Sentinel(watched) = self {
             for sentinel in &watched.sentinels {
                 infos.push(sentinel.type_in("INFO").await.expect("a Sentinel"));

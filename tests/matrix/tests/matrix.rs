@@ -20,6 +20,14 @@ fn deployments_under_load_survive_each_event() {
     assert!(status.success(), "see the report above");
 }
 
+/// The versions differ in how they replay their log, so `.ci/run` runs this cell on each of them.
+#[test]
+#[ignore = "needs most of a minute"]
+fn shipped_servers_keep_their_locks_in_a_restart() {
+    let status = matrix().args(["--jobs", "1", "Shipped/MajorityRestart"]).status().expect("it runs");
+    assert!(status.success(), "see the report above");
+}
+
 /// That version gives a released lock to all waiters that are still subscribed to the former master.
 #[test]
 #[ignore = "needs minutes, and the history of the repository"]

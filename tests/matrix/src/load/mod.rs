@@ -47,6 +47,7 @@ pub(crate) async fn main() {
         load: Load::default(),
         generations: Vec::new(),
         operator: None,
+        parts: 0,
         progress_since: Moment::now(),
         measured_since: Moment::now(),
     };
@@ -62,6 +63,8 @@ struct Process {
     generations: Vec<Option<(Load, JoinSet<()>)>>,
     /// Has the settings of the newest generation.
     operator: Option<Redlock>,
+    /// The number of [parts](Lock::Part).
+    parts: usize,
     progress_since: Moment,
     measured_since: Moment,
 }
@@ -70,6 +73,7 @@ impl Process {
     /// The answer is empty if the command has nothing to report.
     async fn execute(&mut self, words: &[&str]) -> Result<String, Box<dyn Error>> {
         match *words {
+            ["parts", number] => self.parts = number.parse()?,
             ["deploy", ref settings @ ..] => self.deploy(builder(settings)?),
             // Steps 1, 3 and 4 of docs/operations.md#changing-the-servers
             ["status", ref settings @ ..] => {
@@ -113,7 +117,12 @@ impl Process {
             ["lacking", ref only @ ..] => {
                 let (record, generation) = (self.load.record(), self.generations.len() - 1);
                 let lacks = |role: Role| {
-                    observer::lacks(&record, self.progress_since, &role.name(generation), &wanted(role))
+                    observer::lacks(
+                        &record,
+                        self.progress_since,
+                        &role.name(generation),
+                        &wanted(role, self.parts),
+                    )
                 };
                 let long_lived = roles().filter(|_| only != ["scripts"]);
                 return Ok(long_lived.chain([Role::Script]).filter_map(lacks).collect::<Vec<_>>().join("; "));
@@ -122,7 +131,10 @@ impl Process {
                 self.load.record().ended.clear();
                 self.measured_since = Moment::now();
             }
-            ["measurements"] => return Ok(observer::measurements(&self.load.record(), self.measured_since)),
+            ["measurements"] => {
+                let held = wanted(Role::Holder, self.parts);
+                return Ok(observer::measurements(&self.load.record(), self.measured_since, &held));
+            }
             ["violations"] => {
                 let found: Vec<_> =
                     violations(&self.load.record().holds).iter().map(ToString::to_string).collect();
@@ -137,7 +149,7 @@ impl Process {
         let (generation, mut clients) = (self.generations.len(), self.load.group());
         for role in roles() {
             let redlock = builder.clone().connect_lazy().expect("valid settings");
-            for lock in wanted(role).into_iter().chain(awaited(role)) {
+            for lock in wanted(role, self.parts).into_iter().chain(awaited(role, self.parts)) {
                 for _ in 0..if role == Role::Holder { lock.max_holders() } else { 1 } {
                     clients.add(&redlock, &role.name(generation), repeat(turn(role, lock)));
                 }
@@ -175,20 +187,25 @@ fn roles() -> impl Iterator<Item = Role> {
 }
 
 /// The locks that a client must get.
-fn wanted(role: Role) -> Vec<Lock> {
+fn wanted(role: Role, parts: usize) -> Vec<Lock> {
     match role {
-        Role::Holder => Lock::of_each_kind(Lock::Held),
+        Role::Holder => held(0..parts),
         Role::Service(0..2) | Role::Script => Lock::of_each_kind(Lock::Busy),
         Role::Service(_) => vec![Lock::Busy(Kind::Mutex)],
     }
 }
 
 /// The locks that a client gets only if the holder has lost them.
-fn awaited(role: Role) -> Vec<Lock> {
+fn awaited(role: Role, parts: usize) -> Vec<Lock> {
     match role {
-        Role::Service(0) | Role::Script => Lock::of_each_kind(Lock::Held),
+        // A waiter for each part would need too much CPU time.
+        Role::Service(0) | Role::Script => held((0..parts).step_by(5)),
         _ => Vec::new(),
     }
+}
+
+fn held(parts: impl Iterator<Item = usize>) -> Vec<Lock> {
+    Lock::of_each_kind(Lock::Held).into_iter().chain(parts.map(Lock::Part)).collect()
 }
 
 fn turn(role: Role, lock: Lock) -> (Turn, Work) {
@@ -208,7 +225,7 @@ async fn script(builder: RedlockBuilder, generation: usize, load: Load) {
         Ok(redlock) => redlock,
         Err(error) => return load.record().errors.push((name, error.to_string())),
     };
-    let [turns, _cancelled_at_the_end] = [wanted(role), awaited(role)].map(|locks| {
+    let [turns, _cancelled_at_the_end] = [wanted(role, 0), awaited(role, 0)].map(|locks| {
         let mut group = load.group();
         for lock in locks {
             group.add(&redlock, &name, once(turn(role, lock)));

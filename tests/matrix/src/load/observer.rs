@@ -8,13 +8,15 @@ use harness::load::{Kind, Record};
 const PLAIN: [Kind; 4] = [Kind::Mutex, Kind::Set, Kind::Semaphore(2), Kind::Job];
 const FENCED: [Kind; 2] = [Kind::Fenced, Kind::Election];
 
-/// The load has two locks of each kind.
+/// The load has two locks of each kind, and in some cells many parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lock {
     /// The holder keeps it, and other clients wait in vain.
     Held(Kind),
     /// Clients take turns.
     Busy(Kind),
+    /// One of many mutexes that the holder keeps.
+    Part(usize),
 }
 
 impl Lock {
@@ -27,8 +29,10 @@ impl Lock {
     }
 
     pub(super) fn kind(self) -> Kind {
-        let (Lock::Held(kind) | Lock::Busy(kind)) = self;
-        kind
+        match self {
+            Lock::Held(kind) | Lock::Busy(kind) => kind,
+            Lock::Part(_) => Kind::Mutex,
+        }
     }
 
     pub(super) fn max_holders(self) -> usize {
@@ -62,7 +66,9 @@ pub(super) fn lacks(record: &Record, since: Moment, client: &str, locks: &[Lock]
         let is_own = |hold: &Hold| hold.holder == client && hold.lock == name;
         match lock {
             Lock::Busy(_) => begun_after(&record.holds, since).iter().any(is_own),
-            Lock::Held(_) => record.current().filter(|hold| is_own(hold)).count() == lock.max_holders(),
+            Lock::Held(_) | Lock::Part(_) => {
+                record.current().filter(|hold| is_own(hold)).count() == lock.max_holders()
+            }
         }
     };
     let missing: Vec<_> = locks.iter().filter(|lock| !has(**lock)).collect();
@@ -72,11 +78,12 @@ pub(super) fn lacks(record: &Record, since: Moment, client: &str, locks: &[Lock]
 }
 
 /// The columns of the report that `LEGEND` in `main.rs` calls `lost` and `no lock`.
-pub(super) fn measurements(record: &Record, since: Moment) -> String {
+pub(super) fn measurements(record: &Record, since: Moment, held: &[Lock]) -> String {
     // Only a loss ends a turn of the holder.
     let is_lost = |kind: &&Kind| {
-        let name = Lock::Held(**kind).name();
-        record.ended.iter().any(|(holder, lock)| Role::Holder.is_role_of(holder) && *lock == name)
+        let names: Vec<_> =
+            held.iter().filter(|lock| lock.kind() == **kind).map(|lock| lock.name()).collect();
+        record.ended.iter().any(|(holder, lock)| Role::Holder.is_role_of(holder) && names.contains(lock))
     };
     let [plain, fenced] = [&PLAIN[..], &FENCED].map(|kinds| kinds.iter().filter(is_lost).count());
     let [all, scripts] = [None, Some(Role::Script)].map(|role| {
