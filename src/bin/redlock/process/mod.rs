@@ -1,5 +1,5 @@
-//! Unix processes, signals and the terminal. `child.rs` starts the program, and `supervisor.rs` ends it before
-//! its lock expires. `members.rs` finds its processes.
+//! Unix processes, signals and the terminal. `child.rs` starts the program, `supervisor.rs` ends it before
+//! its lock expires, and `members.rs` finds its processes.
 
 pub(crate) mod child;
 pub(crate) mod ended;

@@ -34,7 +34,7 @@ use crate::process::watchdog::ProcessGroup;
 /// Longer than any program runs.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// Enough for a filter to write its last output, while the orphans of a crashed worker hardly delay a standby.
+/// Enough for a filter to write its last output, yet the orphans of a crashed worker hardly delay a standby.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
 /// The time between two checks while the program ends. Only a parent is notified of the end of a process.

@@ -36,7 +36,7 @@ impl Process {
     }
 
     fn all_in_proc() -> Option<Vec<Process>> {
-        // If `/proc` belongs to another PID namespace, a signal to one of its ids would hit a foreign process.
+        // If `/proc` belongs to another PID namespace, a signal to one of its ids can hit a foreign process.
         Process::read("self").filter(|own| own.id == getpid())?;
         let names = std::fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.file_name());
         Some(names.filter_map(|name| Process::read(name.to_str()?)).collect())

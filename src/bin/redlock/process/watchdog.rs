@@ -110,7 +110,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// Keeps `work` from delaying renewals. Unlike `spawn_blocking`, does not panic if the program has used up the
+/// Keeps `work` from delaying renewals. Unlike `spawn_blocking`, does not panic if the program has hit the
 /// limit of threads.
 async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Clone + Send + 'static) -> T {
     let (sender, result) = oneshot::channel();
@@ -222,7 +222,7 @@ fn kill(members: &Members) {
     members.sweep(Reach::All, Duration::ZERO);
 }
 
-/// Lets the watchdog survive the KILL for its group. Only after that can a scan find all other groups, because
+/// Lets the watchdog survive the KILL for its group. Only then can a scan find all other groups, because
 /// a script that still runs starts new ones.
 fn leave_group() -> std::io::Result<()> {
     // A leader cannot start another group, but can join that of a child, even if the child is a zombie.
