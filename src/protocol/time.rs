@@ -88,7 +88,7 @@ impl fmt::Debug for Ttl {
 
 /// How far the clocks of a node and a client may drift apart while a key lives.
 ///
-/// The allowance for a `ttl` T is `ceil(T * parts_per_million / 10^6) + constant`. The first part is the difference in
+/// The allowance for a `ttl` T is `T * parts_per_million / 10^6 + constant`. The first part is the difference in
 /// speed. The second part exists because servers expire keys in whole milliseconds. `clock_drift` in the Redlock
 /// description has the same two parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -104,8 +104,8 @@ impl Drift {
 
     /// Returns by how much the validity is shorter than `ttl`.
     pub fn allowance(self, ttl: Ttl) -> Duration {
-        let scaled = ttl.as_duration().as_nanos() * u128::from(self.parts_per_million);
-        let rate = u64::try_from(scaled.div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        // A millionth of a millisecond is a nanosecond, so nothing is rounded.
+        let rate = ttl.as_millis().saturating_mul(self.parts_per_million.into());
         Duration::from_nanos(rate).saturating_add(self.constant)
     }
 }
@@ -209,11 +209,11 @@ mod tests {
     }
 
     #[test]
-    fn drift_allowance_is_rounded_up() {
+    fn drift_allowance_is_exact_to_the_nanosecond() {
         for (ppm, constant_ms, ttl_ms, nanos) in [
             (10_000, 2, 10_000, 102_000_000),
             (0, 2, 10_000, 2_000_000),
-            (1, 0, 1, 1), // rounded up from a fraction
+            (1, 0, 1, 1),
             (333_333, 0, 1, 333_333),
             (1_000_000, 0, 5, 5_000_000),
         ] {
