@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// A layer, its files under `src/`, and the modules of this crate that it may use.
 const LAYERS: [(&str, &[&str], &[&str]); 6] = [
     ("protocol", &["protocol"], &["protocol"]),
-    ("system", &["system"], &["system", "protocol", "tests"]),
+    ("system", &["system"], &["system", "protocol"]),
     ("configuration", &["config"], &["config", "protocol", "system"]),
     ("node", &["node"], &["node", "config", "error", "protocol", "monitoring", "system"]),
     ("errors", &["error.rs"], &["protocol"]),
@@ -288,11 +288,30 @@ fn files(paths: &[&str]) -> Vec<PathBuf> {
     found
 }
 
-/// The lines of code with their numbers: without comments, and without the tests at the end of a file.
 fn code(file: &Path) -> Vec<(usize, String)> {
-    let text = std::fs::read_to_string(file).expect("a readable file");
-    let lines = text.lines().enumerate().take_while(|(_, line)| *line != "#[cfg(test)]");
-    let without_comment =
-        lines.map(|(number, line)| (number + 1, line.split("//").next().unwrap_or("").to_owned()));
-    without_comment.filter(|(_, line)| !line.trim().is_empty()).collect()
+    code_of(&read(file))
+}
+
+/// The lines of code with their numbers: without comments, and without what has the attribute `#[cfg(test)]`.
+fn code_of(text: &str) -> Vec<(usize, String)> {
+    let mut code = Vec::new();
+    // After rustfmt, an item ends at the indentation of its attribute.
+    let mut test_indentation = None;
+    for (index, line) in text.lines().enumerate() {
+        let line = line.split("//").next().unwrap_or_default().trim_end();
+        let indentation = line.len() - line.trim_start().len();
+        match test_indentation {
+            Some(depth) if indentation <= depth && line.ends_with([';', ',', '}']) => test_indentation = None,
+            None if line.trim_start() == "#[cfg(test)]" => test_indentation = Some(indentation),
+            None if !line.is_empty() => code.push((index + 1, line.to_owned())),
+            _ => {}
+        }
+    }
+    code
+}
+
+#[test]
+fn code_after_an_item_for_tests_is_checked() {
+    let text = "#[cfg(test)]\nuse a;\nuse b;\n#[cfg(test)]\nmod tests {\n    use c;\n}\nuse d; // e";
+    assert_eq!(code_of(text), [(3, "use b;".to_owned()), (8, "use d;".to_owned())]);
 }
