@@ -36,7 +36,7 @@ impl Claim {
 /// For the search, which skips worlds that it has already seen. `config` is left out, because all claims have the same one.
 impl Hash for Claim {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let Claim { key, signature, progress, .. } = self;
+        let Claim { key, signature, config: _, progress } = self;
         (key, signature, progress).hash(hasher);
     }
 }

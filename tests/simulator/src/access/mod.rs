@@ -3,6 +3,8 @@
 //!
 //! The search treats two worlds as equal if they differ only in the names of clients or in the order of nodes. So `hash_by_node` writes
 //! what concerns one node into the hasher of that node, and the rest into `all`.
+//!
+//! Patterns that feed a hash name every field. With `..`, a new field would silently drop out of the search.
 
 use crate::protocol::wire::{Command, Value};
 

@@ -3,7 +3,9 @@ use std::hash::{Hash, Hasher};
 impl Voters {
     /// Hashes what the client knows of one node.
     pub fn hash_node<H: Hasher>(&self, node: NodeIndex, hasher: &mut H) {
-        self.nodes[node].hash(hasher);
+        let Voters { protection, has_seen_restart, nodes } = self;
+        let may_vote_early = *protection == RestartProtection::Standard && !has_seen_restart;
+        (may_vote_early, &nodes[node]).hash(hasher);
     }
 
     /// Forgets everything about the node, as before the first connection.

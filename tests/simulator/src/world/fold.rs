@@ -74,7 +74,20 @@ impl WorldHasher {
         if !world.scope.folds {
             return fingerprint(&(world, checker));
         }
-        let World { now, faults, breaks, memory_changed, .. } = world;
+        let World {
+            now,
+            faults,
+            breaks,
+            memory_changed,
+            // These are in the table.
+            clients: _,
+            servers: _,
+            wires: _,
+            // These never change, or describe only the last step.
+            scope: _,
+            intruder: _,
+            notes: _,
+        } = world;
         let rest = fingerprint(&(now, faults, breaks, memory_changed, checker.fencing_token()));
         let table = Table::of(world, checker);
         let all = self.orders.iter().map(|order| table.read(order, self.nodes_are_alike));
@@ -239,8 +252,25 @@ impl NamelessHash for Server {
 
     fn hash_without_names(&self) -> ServerHash {
         let mut all = hasher();
-        let Server { dial, up, stalled, full, boot, process, history, .. } = self;
-        let Server { always_master, started_with_data, started_at, copy, former, failover, store, .. } = self;
+        let Server {
+            dial,
+            up,
+            stalled,
+            full,
+            boot,
+            process,
+            history,
+            always_master,
+            started_with_data,
+            started_at,
+            copy,
+            former,
+            failover,
+            store,
+            precision: _,
+            had_record: _,
+            late: _,
+        } = self;
         (dial, up, stalled, full, boot, process, history).hash(&mut all);
         (always_master, started_with_data, started_at, copy, former, failover).hash(&mut all);
         store.hash_strict_part(&mut all);
@@ -294,22 +324,26 @@ fn owner(value: &Value) -> Option<ClientIndex> {
 /// Hashes a command without its value, because each client has only one value.
 fn hash_command(command: &Command, hasher: &mut impl Hasher) {
     match command {
-        Command::Acquire { ttl, .. } => (1_u8, ttl).hash(hasher),
-        Command::Extend { ttl, restore_missing, vote_check, .. } => {
+        Command::Acquire { ttl, key: _, value: _ } => (1_u8, ttl).hash(hasher),
+        Command::Extend { ttl, restore_missing, vote_check, key: _, value: _ } => {
             (2_u8, ttl, restore_missing, vote_check).hash(hasher);
         }
-        Command::Release { linger, retry_for, notify, .. } => {
+        Command::Release { linger, retry_for, notify, key: _, value: _ } => {
             (3_u8, linger, retry_for, notify).hash(hasher);
         }
-        Command::Inspect { .. } | Command::Remove { .. } => 4_u8.hash(hasher),
-        Command::JoinWaitList { waited, .. } => (5_u8, waited).hash(hasher),
-        Command::LeaveWaitList { .. } => 6_u8.hash(hasher),
-        Command::Propose { ttl, fence, shared_config, .. } => (7_u8, ttl, fence, shared_config).hash(hasher),
-        Command::Raise { fence, shared_config, .. } => (8_u8, fence, shared_config).hash(hasher),
-        Command::CheckMarker { nonce, shared_config, intent, .. } => {
+        Command::Inspect { key: _ } | Command::Remove { key: _ } => 4_u8.hash(hasher),
+        Command::JoinWaitList { waited, key: _ } => (5_u8, waited).hash(hasher),
+        Command::LeaveWaitList { key: _ } => 6_u8.hash(hasher),
+        Command::Propose { ttl, fence, shared_config, key: _, value: _ } => {
+            (7_u8, ttl, fence, shared_config).hash(hasher)
+        }
+        Command::Raise { fence, shared_config, key: _, value: _ } => {
+            (8_u8, fence, shared_config).hash(hasher)
+        }
+        Command::CheckMarker { nonce, shared_config, intent, key: _ } => {
             (9_u8, nonce, shared_config, intent).hash(hasher);
         }
-        Command::AllowVoting { nonce, next_nonce, floor, shared_config, .. } => {
+        Command::AllowVoting { nonce, next_nonce, floor, shared_config, key: _ } => {
             (10_u8, nonce, next_nonce, floor, shared_config).hash(hasher);
         }
         Command::Exists { .. } | Command::Proclaim { .. } | Command::Follow { .. } => {
