@@ -211,4 +211,10 @@ mod tests {
             FencingToken::new(100 * bound + 1)
         );
     }
+
+    /// With `memory://`, this keeps the tokens of a process above those of an earlier one.
+    #[test]
+    fn token_of_a_time_is_its_microseconds() {
+        assert_eq!(FencingToken::at(at(33)).as_u64(), 33);
+    }
 }
