@@ -6,7 +6,7 @@ use std::alloc::System;
 use std::time::Duration;
 
 use futures::future::join_all;
-use harness::{Cluster, PROMPT, one_at_a_time, soon, until, until_all_have_answered};
+use harness::{Cluster, PROMPT, alone_in_process, soon, until, until_all_have_answered};
 use redlock_quorum::Redlock;
 use redlock_quorum::testing::MemoryNodes;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
@@ -32,7 +32,7 @@ fn heap_bytes() -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_after_ten_thousand_locks_uses_no_more_memory() {
-    let _alone = one_at_a_time().await;
+    let _alone = alone_in_process().await;
     let cluster = Cluster::start(NODES).await;
     let redlock = cluster.redlock().await;
     acquire_and_release(&redlock, 0..WARM_UP).await;
@@ -50,7 +50,7 @@ async fn client_after_ten_thousand_locks_uses_no_more_memory() {
 /// Calls `step` with ever new names. A store keeps some garbage until its next sweep, but far less than a key for each name.
 async fn assert_flat(step: impl AsyncFn(String)) {
     const NAMES: usize = 3_000;
-    let (_alone, padding, mut before) = (one_at_a_time().await, "x".repeat(400), 0);
+    let (_alone, padding, mut before) = (alone_in_process().await, "x".repeat(400), 0);
     for number in 0..NAMES {
         step(format!("{number}{padding}")).await;
         if number == 100 {

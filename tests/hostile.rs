@@ -9,7 +9,7 @@ use harness::pausable::PausableClient;
 use harness::process::memory_kib;
 use harness::size::sized;
 use harness::storm::seed;
-use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, one_at_a_time, over, promptly, soon};
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, alone_in_process, over, promptly, soon};
 use tokio::time::interval;
 
 /// Allowed growth, because an allocator keeps some free memory. If the client had no limits, each attack would soon use more.
@@ -18,7 +18,7 @@ const GROWTH_KIB: u64 = 32 * 1024;
 /// Guarantee: Failed nodes
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hostile_node_does_not_harm_a_holder() {
-    let _turn = one_at_a_time().await;
+    let _turn = alone_in_process().await;
     let (cluster, hostile) = (Cluster::start(2).await, HostileServer::start(&Attack::ALL, seed()).await);
     let nodes = [cluster.addresses(), vec![hostile.address()]].concat();
     let client = PausableClient::connect(over(nodes.clone()).ttl(SHORT_TTL)).await;
@@ -61,7 +61,7 @@ async fn incomplete_message_closes_the_connection() {
 /// An idle client closes three connections to a node under attack, and needs little memory. With a long
 /// `node_timeout`, silence cannot be the reason.
 async fn assert_closes_connection(attack: &'static [Attack], node_timeout: Option<Duration>) {
-    let _turn = one_at_a_time().await;
+    let _turn = alone_in_process().await;
     let (cluster, hostile) = (Cluster::start(2).await, HostileServer::start(attack, seed()).await);
     let nodes = [cluster.addresses(), vec![hostile.address()]].concat();
     let memory = memory_kib("VmRSS:");

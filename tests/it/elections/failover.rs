@@ -10,7 +10,7 @@ use futures::future::{join_all, select_all};
 use harness::judge::{Hold, Moment, assert_no_violation};
 use harness::process::Process;
 use harness::proxy::Proxy;
-use harness::{Cluster, PROMPT, SHORT_TTL, one_at_a_time, over, promptly, soon, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, over, promptly, soon, until};
 use redlock_quorum::{
     Election, FencingToken, LeaderChange, LeaderHandle, Leadership, ProclaimError, Redlock, RedlockBuilder,
 };
@@ -67,7 +67,6 @@ impl Chronicle {
 async fn fifty_candidates_have_one_leader_at_a_time() {
     const CANDIDATES: usize = 50;
     const HAND_OVERS: u32 = 100;
-    let _turn = one_at_a_time().await;
     let cluster = Cluster::start(3).await;
     // No lease expires here, and a short one would shorten the wait for a quorum.
     let redlock = cluster.redlock().await;
@@ -235,7 +234,6 @@ async fn killed_leader_is_replaced_only_after_its_lease() {
     const LANES: usize = 5;
     const KILLS: usize = 3;
     const RIVALS: usize = 8;
-    let _turn = one_at_a_time().await;
     let (cluster, _) = started(3).await;
     let clients = join_all((0..RIVALS).map(|_| connected(cluster.builder()))).await;
     let lanes = (0..LANES).map(async |lane| {
@@ -281,7 +279,6 @@ async fn free_from(cluster: &Cluster, key: &str) -> Moment {
 /// Guarantee: Time to stop
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_leader_knows_its_loss_at_once_and_campaigns_again() {
-    let _turn = one_at_a_time().await;
     let (cluster, redlock) = started(3).await;
     let mut process = Leading::start(&cluster, "job");
     let first = process.leads().await;
@@ -305,7 +302,6 @@ async fn paused_leader_knows_its_loss_at_once_and_campaigns_again() {
 
 #[tokio::test]
 async fn isolated_leader_steps_down_before_the_next_is_elected() {
-    let _turn = one_at_a_time().await;
     let cluster = Cluster::start(3).await;
     let proxies = proxies_before(&cluster).await;
     // All clients use the addresses of the proxies, because clients must agree on the addresses of the nodes.
@@ -343,7 +339,6 @@ async fn isolated_leader_steps_down_before_the_next_is_elected() {
 /// Guarantee: New leader
 #[tokio::test]
 async fn leader_survives_a_failed_minority_but_not_a_majority() {
-    let _turn = one_at_a_time().await;
     let (mut cluster, redlock) = started(5).await;
     let other = connected(cluster.builder()).await;
     let leadership = elected(&candidate(&redlock, "a")).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use harness::judge::Moment;
 use harness::process::Process;
-use harness::{Cluster, PROMPT, SHORT_TTL, one_at_a_time, over, promptly, soon, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, over, promptly, soon, until};
 use redlock_quorum::{LockHandle, Redlock, RedlockBuilder, RunError};
 use tokio::time::sleep;
 
@@ -75,7 +75,6 @@ fn beside_a_process_that_holds(
     }
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        let _turn = one_at_a_time().await;
         let cluster = Cluster::start(3).await;
         let redlock = cluster.redlock().await;
         let mut command = only_test(module_path!(), test);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use harness::judge::Moment;
 use harness::storm::seed;
 use harness::trouble::LOGGED;
-use harness::{Cluster, LONG_TTL, SHORT_TTL, Server, one_at_a_time, promptly};
+use harness::{Cluster, LONG_TTL, SHORT_TTL, Server, promptly};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::Renewal;
@@ -74,7 +74,6 @@ async fn renewal_without_tracking_finds_a_deleted_lock() {
 #[tokio::test]
 async fn released_key_restored_from_a_log_expires_with_its_ttl() {
     const LONGER: Duration = Duration::from_secs(10);
-    let _turn = one_at_a_time().await;
     let mut cluster = Cluster::start_with(3, &LOGGED).await;
     let (ours, theirs) = (cluster.redlock().await, cluster.redlock().await);
     let guard = acquired(ours.mutex("job").ttl(LONGER)).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::judge::Moment;
-use harness::{Cluster, PROMPT, SHORT_TTL, Server, one_at_a_time, promptly, soon, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, Server, promptly, soon, until};
 use redlock_quorum::{AcquireError, Guard, Redlock, RestartProtection};
 use tokio::time::sleep;
 
@@ -47,7 +47,6 @@ fn assert_all_held(guards: &[Guard], when: &str) {
 /// Guarantee: Automatic renewal
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_loses_none_of_a_thousand_locks() {
-    let _turn = one_at_a_time().await;
     let mut cluster = Cluster::start(3).await;
     let (ours, theirs) = (client(&cluster).await, client(&cluster).await);
     all_vote(&ours).await;
@@ -82,7 +81,6 @@ async fn rolling_restart_loses_none_of_a_thousand_locks() {
 /// Guarantee: Reported loss
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_majority_reports_a_thousand_lost_locks() {
-    let _turn = one_at_a_time().await;
     let mut cluster = Cluster::start(3).await;
     let (ours, theirs) = (client(&cluster).await, client(&cluster).await);
     all_vote(&ours).await;

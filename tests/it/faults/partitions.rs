@@ -7,8 +7,7 @@ use harness::hosts::Host;
 use harness::proxy::{Direction, Proxy};
 use harness::storm::seed;
 use harness::{
-    Cluster, LONG_TTL, PROMPT, SHORT_TTL, SHORT_WAIT, Server, one_at_a_time, over, promptly, renewed, soon,
-    until,
+    Cluster, LONG_TTL, PROMPT, SHORT_TTL, SHORT_WAIT, Server, over, promptly, renewed, soon, until,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -216,7 +215,6 @@ async fn slow_and_broken_connections_leave_no_keys() {
 #[tokio::test]
 #[ignore = "needs network namespaces"]
 async fn unplugged_hosts_are_missing_votes_and_end_the_lock() {
-    let _turn = one_at_a_time().await;
     let hosts: Vec<_> = (0..3).map(|_| Host::new().expect("a network namespace")).collect();
     let cluster = Cluster { servers: join_all(hosts.iter().map(Server::start_on)).await };
     let redlock = cluster.redlock().await;

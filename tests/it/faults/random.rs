@@ -10,7 +10,7 @@ use harness::load::{Kind, Load, Turn, Wait, Work};
 use harness::size::sized;
 use harness::storm::{Counts, Deployment, seed};
 use harness::trouble::{LOGGED, MAY_HANG};
-use harness::{Cluster, PROMPT, SILENT, one_at_a_time, over, until};
+use harness::{Cluster, PROMPT, SILENT, over, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultKind, FaultPlan, Faults, MemoryNodes};
@@ -163,7 +163,6 @@ impl Crowd {
 /// Guarantee: Restart protection
 #[tokio::test]
 async fn rapid_restarts_never_allow_two_holders() {
-    let _turn = one_at_a_time().await;
     let mut cluster = Cluster::start_with(3, &SILENT).await;
     let clients =
         join_all((0..4).map(|_| connected(protected(cluster.builder(), FLEETING).renewal(Renewal::Never))))
@@ -189,7 +188,6 @@ async fn random_faults_on_a_thousand_keys_allow_one_holder() {
     const CLIENTS: usize = 8;
     const NODES: usize = 3;
     const STEPS: usize = 12;
-    let _turn = one_at_a_time().await;
     let seed = seed();
     let mut random = StdRng::seed_from_u64(seed);
     let cluster = Cluster::start_with(NODES, &[LOGGED.as_slice(), &MAY_HANG].concat()).await;

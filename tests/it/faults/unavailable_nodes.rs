@@ -9,9 +9,7 @@ use futures::future::{join, join_all};
 use harness::judge::assert_no_violation;
 use harness::load::Witness;
 use harness::proxy::Proxy;
-use harness::{
-    Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, Server, one_at_a_time, promptly, until, until_all_have_answered,
-};
+use harness::{Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, Server, promptly, until, until_all_have_answered};
 use redlock_quorum::{AcquireError, ExtendError, Mutex, Redlock, ReleaseError};
 use tokio::time::{Instant, sleep};
 
@@ -190,7 +188,6 @@ async fn lock_lost_during_a_long_stall_stays_lost(backend: Backend) {
 /// Guarantee: Failed nodes
 #[tokio::test]
 async fn killed_majority_ends_the_lock_and_grants_again_later() {
-    let _turn = one_at_a_time().await;
     let mut cluster = Cluster::start(3).await;
     let (ours, theirs) = join(
         connected(protected(cluster.builder(), SHORT_TTL)),
