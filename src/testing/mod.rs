@@ -24,6 +24,8 @@ pub use self::processes::{
     Coverage, Exploration, Failure, FencedStore, Outages, Process, Simulation, Slowness, StaleToken,
     with_stalls,
 };
+#[cfg(feature = "blocking")]
+use crate::api::blocking;
 use crate::api::builder::RedlockBuilder;
 use crate::api::redlock::Redlock;
 use crate::node::memory::{ClientNumber, Host, MemoryGroup, MemoryNode};
@@ -37,7 +39,8 @@ use crate::system::sync::lock;
 /// Simulated Redis servers in memory, for tests. They can crash, hang, answer late or lose data.
 ///
 /// Each call of [`redlock`](MemoryNodes::redlock) creates a separate client, as in another process. Keys expire by the clock of the tokio runtime, so
-/// tests with paused time run instantly. Nodes are numbered from 0, and methods panic if a node does not exist.
+/// tests with paused time run instantly. Do not pause it if your code uses real sockets: the clock
+/// jumps ahead while it waits for them. Nodes are numbered from 0, and methods panic if a node does not exist.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -239,7 +242,7 @@ impl MemoryNodes {
 
     /// Delays all answers of a node. It still executes commands immediately.
     ///
-    /// By default, an attempt to acquire a lock [waits](RedlockBuilder::node_timeout) up to 2.2 s for a quorum (1.6 s in an election), and then
+    /// By default, an attempt to acquire a lock [waits](RedlockBuilder::node_timeout) up to 2.2 s for a quorum (1.7 s in an election), and then
     /// 200 ms for the other nodes. A held lock survives a delay of about 5 s.
     #[track_caller]
     pub fn delay(&self, node: usize, delay: Duration) {
@@ -261,6 +264,7 @@ impl MemoryNodes {
     }
 
     /// Cuts a client off from some nodes, until you [reconnect](MemoryNodes::reconnect) it. Clones of the client are cut off, too.
+    /// For a blocking client, use `partition_blocking`.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -293,6 +297,33 @@ impl MemoryNodes {
     #[track_caller]
     pub fn reconnect(&self, client: &Redlock) {
         self.reconnect_client(self.number_of(client), 0..self.len());
+    }
+
+    /// Like [`partition`](MemoryNodes::partition), for a [blocking](crate::blocking) client.
+    ///
+    /// # Panics
+    ///
+    /// If `client` is not a client of these nodes.
+    #[cfg(feature = "blocking")]
+    #[track_caller]
+    pub fn partition_blocking(
+        &self,
+        client: &blocking::Redlock,
+        nodes: impl IntoIterator<Item = usize>,
+        partition: Partition,
+    ) {
+        self.partition(&client.client, nodes, partition);
+    }
+
+    /// Like [`reconnect`](MemoryNodes::reconnect), for a [blocking](crate::blocking) client.
+    ///
+    /// # Panics
+    ///
+    /// If `client` is not a client of these nodes.
+    #[cfg(feature = "blocking")]
+    #[track_caller]
+    pub fn reconnect_blocking(&self, client: &blocking::Redlock) {
+        self.reconnect(&client.client);
     }
 
     /// Ends the current faults: starts every node, reconnects every client, and sets delays and clock rates to normal. Lost data stays lost.
