@@ -1,0 +1,293 @@
+//! Injects faults into two real processes of a service with a leader. Needs Unix, `redis-server` 6.2 or
+//! later, and the crate `redis`.
+//!
+//! Copy this file to your `tests` folder, and adapt the first three functions. The leader must write about
+//! every 50 ms, or an overlap can fall between two writes. No supervisor restarts a replica that exits.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const NODES: &[&str] = &["node1", "node2", "node3"];
+/// A partitioned leader has a third of this time to stop, so one step of its work must be shorter.
+const LEASE: Duration = Duration::from_secs(3);
+/// The limit of a wait. Only a failing test reaches it.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The command for replica 0 or 1. No fault hits the server `store`. Files belong in `system.folder`.
+fn service(system: &System, replica: usize) -> Command {
+    let lease = format!("{}ms", system.lease.as_millis());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
+    command.env("REDLOCK_NODES", system.addresses_for(replica));
+    command.env("REDLOCK_TTL", &lease).env("REDLOCK_MAX_TTL", &lease);
+    command.env("REPLICA", replica.to_string()).env("STORE", system.address("store"));
+    command
+}
+
+/// All writes that the store has accepted, in the store's order.
+fn accepted_writes(system: &System) -> Vec<Entry> {
+    let lines: Vec<String> = system.query("store", "LRANGE journal 0 -1").expect("the journal");
+    let parse = |line: &String| {
+        let (term, replica) = line.split_once(' ').expect("two fields");
+        Entry { term: term.parse().expect("a term"), replica: replica.parse().expect("a replica") }
+    };
+    lines.iter().map(parse).collect()
+}
+
+/// How many writes the store has rejected for their term. Without this, fencing would hide each overlap.
+fn rejected_writes(system: &System) -> usize {
+    system.log().matches("write rejected").count()
+}
+
+#[derive(Debug, PartialEq)]
+struct Entry {
+    term: u64,
+    replica: usize,
+}
+
+// Each test needs both replicas to lead after a fault. Otherwise, one could hide that the other has given up.
+
+#[test]
+fn crashed_leader_is_replaced() {
+    let mut system = System::start("crash", LEASE);
+    for _ in 0..2 {
+        let (leader, follower) = system.wait_for_leader();
+        system.signal(leader, "KILL");
+        system.wait_for_write(follower, TIMEOUT);
+        system.restart(leader);
+    }
+    system.assert_no_overlap();
+}
+
+#[test]
+fn paused_leader_is_fenced() {
+    let system = System::start("pause", LEASE);
+    for _ in 0..3 {
+        let (leader, follower) = system.wait_for_leader();
+        system.signal(leader, "STOP");
+        system.wait_for_write(follower, TIMEOUT);
+        system.signal(leader, "CONT");
+        sleep(LEASE / 3); // time for a late write
+        system.assert_fenced();
+    }
+    // Only a pause between the leader's check and its write causes a late write. If none does, add rounds.
+    if rejected_writes(&system) == 0 {
+        // The test runner would hide `eprintln!`.
+        let _ = writeln!(std::io::stderr(), "warning: no late write was seen, so fencing is untested");
+    }
+}
+
+#[test]
+fn partitioned_leader_stops_before_the_next_starts() {
+    let system = System::start("partition", LEASE);
+    for _ in 0..2 {
+        let (leader, follower) = system.wait_for_leader();
+        system.on_all_nodes(&format!("ACL SETUSER r{leader} off"));
+        system.on_all_nodes(&format!("CLIENT KILL USER r{leader}"));
+        system.wait_for_write(follower, TIMEOUT);
+        sleep(LEASE / 3); // time for a late write
+        system.assert_no_overlap();
+        system.on_all_nodes(&format!("ACL SETUSER r{leader} on"));
+    }
+}
+
+#[test]
+fn work_stops_in_an_outage_and_resumes() {
+    let mut system = System::start("outage", LEASE);
+    system.wait_for_leader();
+    system.note("all nodes are killed");
+    system.nodes.clear();
+    sleep(LEASE);
+    let writes = accepted_writes(&system).len();
+    sleep(LEASE); // to test a timeout of your service, wait longer than it
+    assert_eq!(accepted_writes(&system).len(), writes, "the work continues without a lease");
+
+    system.start_nodes();
+    let (leader, follower) = system.wait_for_leader();
+    system.signal(leader, "KILL");
+    system.wait_for_write(follower, TIMEOUT);
+    system.assert_no_overlap();
+}
+
+#[test]
+fn rolling_deployment_does_not_wait_for_a_lease() {
+    // A longer lease tells a resignation from an expiry, even on a busy machine.
+    let mut system = System::start("deployment", LEASE * 3);
+    let max_handover = system.lease / 2;
+    for _ in 0..2 {
+        let (leader, follower) = system.wait_for_leader();
+        system.signal(follower, "TERM");
+        system.restart(follower);
+        system.signal(leader, "TERM");
+        system.wait_for_write(follower, max_handover);
+        system.restart(leader);
+    }
+    system.assert_no_overlap();
+
+    // A crash must take longer, or the check above proves nothing.
+    let (leader, follower) = system.wait_for_leader();
+    let crash = Instant::now();
+    system.signal(leader, "KILL");
+    system.wait_for_write(follower, TIMEOUT);
+    assert!(crash.elapsed() > max_handover, "the service does not use the lease of {:?}", system.lease);
+}
+
+/// The processes of one test. Servers listen on Unix sockets, so parallel tests do not compete for ports.
+struct System {
+    folder: PathBuf,
+    lease: Duration,
+    replicas: Vec<Process>,
+    nodes: Vec<Process>,
+    store: Option<Process>,
+}
+
+impl System {
+    fn start(test: &str, lease: Duration) -> System {
+        let folder = std::env::temp_dir().join(format!("faults-{}-{test}", std::process::id()));
+        fs::create_dir(&folder).expect("a new folder");
+        let mut system = System { folder, lease, replicas: Vec::new(), nodes: Vec::new(), store: None };
+        system.store = Some(system.start_server("store"));
+        system.start_nodes();
+        system.replicas = vec![system.start_replica(0), system.start_replica(1)];
+        system
+    }
+
+    fn start_nodes(&mut self) {
+        self.note("all nodes start");
+        self.nodes = NODES.iter().map(|node| self.start_server(node)).collect();
+    }
+
+    fn start_server(&self, name: &str) -> Process {
+        let mut command = Command::new("redis-server");
+        command.current_dir(&self.folder);
+        command.args(format!("--port 0 --unixsocket {name}.sock --logfile {name}.log").split(' '));
+        command.args(format!("--appendonly yes --appendfilename {name}.aof --appendfsync no").split(' '));
+        // Each replica has its own user, so that it can be partitioned alone.
+        for replica in 0..2 {
+            command.args(format!("--user r{replica} on >secret ~* &* +@all").split(' '));
+        }
+        let server = Process(command.spawn().expect("redis-server in PATH"));
+        wait_until(&format!("{name} replies"), TIMEOUT, || self.query::<()>(name, "PING").is_ok());
+        server
+    }
+
+    fn start_replica(&self, replica: usize) -> Process {
+        self.note(&format!("replica {replica} starts"));
+        let child = service(self, replica).stdout(self.log_file()).stderr(self.log_file()).spawn();
+        let process = Process(child.expect("the binary of the service"));
+        wait_until(&format!("replica {replica} connects"), TIMEOUT, || {
+            let clients: String = self.query(NODES[0], "CLIENT LIST").expect("a running node");
+            clients.contains(&format!("user=r{replica}"))
+        });
+        process
+    }
+
+    #[track_caller]
+    fn restart(&mut self, replica: usize) {
+        let has_exited = || self.replicas[replica].0.try_wait().expect("a child process").is_some();
+        wait_until(&format!("replica {replica} exits"), TIMEOUT, has_exited);
+        self.replicas[replica] = self.start_replica(replica);
+    }
+
+    fn signal(&self, replica: usize, signal: &str) {
+        self.note(&format!("replica {replica} gets SIG{signal}"));
+        let kill = format!("kill -{signal} {}", self.replicas[replica].0.id());
+        assert!(Command::new("sh").args(["-c", &kill]).status().expect("a shell").success());
+    }
+
+    fn on_all_nodes(&self, command: &str) {
+        self.note(command);
+        for node in NODES {
+            self.query::<()>(node, command).expect("a running node");
+        }
+    }
+
+    fn query<T: redis::FromRedisValue>(&self, server: &str, command: &str) -> redis::RedisResult<T> {
+        let words: Vec<&str> = command.split(' ').collect();
+        redis::Cmd::new().arg(words).query(&mut redis::Client::open(self.address(server))?)
+    }
+
+    fn address(&self, server: &str) -> String {
+        format!("redis+unix://{}/{server}.sock", self.folder.display())
+    }
+
+    fn addresses_for(&self, replica: usize) -> String {
+        let with_login = |node: &&str| format!("{}?user=r{replica}&pass=secret", self.address(node));
+        NODES.iter().map(with_login).collect::<Vec<_>>().join(",")
+    }
+
+    /// Waits for a new write. Returns the leader and the follower.
+    #[track_caller]
+    fn wait_for_leader(&self) -> (usize, usize) {
+        let before = accepted_writes(self).len();
+        wait_until("a leader writes", TIMEOUT, || accepted_writes(self).len() > before);
+        let leader = accepted_writes(self)[before].replica;
+        (leader, 1 - leader)
+    }
+
+    #[track_caller]
+    fn wait_for_write(&self, replica: usize, limit: Duration) {
+        let before = accepted_writes(self).len();
+        let has_written = || accepted_writes(self)[before..].iter().any(|entry| entry.replica == replica);
+        wait_until(&format!("replica {replica} takes over"), limit, has_written);
+    }
+
+    /// Terms never decrease, and each has one writer.
+    #[track_caller]
+    fn assert_fenced(&self) {
+        for pair in accepted_writes(self).windows(2) {
+            assert!(pair[0] == pair[1] || pair[0].term < pair[1].term, "a stale term was accepted: {pair:?}");
+        }
+    }
+
+    #[track_caller]
+    fn assert_no_overlap(&self) {
+        self.assert_fenced();
+        assert_eq!(rejected_writes(self), 0, "a former leader wrote after the next had started");
+    }
+
+    /// The output of both replicas, and the faults.
+    fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.folder.join("log")).unwrap_or_default()).into_owned()
+    }
+
+    fn log_file(&self) -> File {
+        File::options().create(true).append(true).open(self.folder.join("log")).expect("a log")
+    }
+
+    fn note(&self, event: &str) {
+        self.log_file().write_all(format!("! {event}\n").as_bytes()).expect("a writable log");
+    }
+}
+
+impl Drop for System {
+    fn drop(&mut self) {
+        self.replicas.clear();
+        self.nodes.clear();
+        self.store = None;
+        println!("{}", self.log()); // shown if the test fails
+        let _ = fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// Killed when it is dropped, also after a panic.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[track_caller]
+fn wait_until(event: &str, limit: Duration, mut has_happened: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !has_happened() {
+        assert!(start.elapsed() < limit, "expected within {limit:?}: {event}");
+        sleep(Duration::from_millis(50));
+    }
+}
