@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use harness::size;
 use redlock_quorum::FencingToken;
-use redlock_quorum::testing::{Exploration, FencedStore, Simulation, StaleToken};
+use redlock_quorum::testing::{Exploration, FencedStore, Outages, Simulation, StaleToken};
 use tokio::time::sleep;
 
 use crate::{ms, secs};
@@ -13,14 +13,14 @@ use crate::{ms, secs};
 fn find_and_fix(symptom: &str, scenario: fn(&mut Simulation, bool)) {
     for nodes in [1, 3] {
         for first in (0..size::sized(100, 1_000)).step_by(100) {
-            let exploration = Exploration::new(nodes).seeds(first..first + 100);
+            let exploration = Exploration::new(nodes).outages(Outages::Off).seeds(first..first + 100);
             let failure = exploration.try_run(|simulation| scenario(simulation, false)).expect_err("a bug");
             assert!(
                 failure.to_string().contains(symptom) && (1..=3).contains(&failure.faults()),
                 "{failure}"
             );
         }
-        let exploration = Exploration::new(nodes).seeds(0..size::sized(30, 1_000));
+        let exploration = Exploration::new(nodes).outages(Outages::Off).seeds(0..size::sized(30, 1_000));
         let coverage = exploration.run(|simulation| scenario(simulation, true));
         assert!(coverage.lost_locks > coverage.histories / 2, "{coverage:?}");
     }

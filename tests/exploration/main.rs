@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use redlock_quorum::testing::{Exploration, Simulation};
+use redlock_quorum::testing::{Exploration, Outages, Simulation};
 
 mod applications;
 mod calls;
@@ -32,15 +32,21 @@ fn assert_found(parts: &[&str], scenario: impl Fn(&mut Simulation)) -> String {
 
 #[track_caller]
 fn assert_passes(scenario: impl Fn(&mut Simulation)) {
-    Exploration::new(3).seeds(0..harness::size::sized(8, 300)).run(scenario);
+    Exploration::new(3).outages(Outages::Off).seeds(0..harness::size::sized(8, 300)).run(scenario);
 }
 
-/// Runs a test in a child process. It must pass, with one warning that the test runner does not hide.
-fn warning_of(helper: &str) -> String {
+/// Runs a test in a child process. It must pass. Returns what the test runner does not hide.
+fn stderr_of(helper: &str) -> String {
     let mut test = Command::new(std::env::current_exe().expect("this program"));
     let output = test.args([helper, "--ignored"]).output().expect("it starts");
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success() && stderr.matches("warning: ").count() == 1, "{output:?}");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// The same, for a test with exactly one warning.
+fn warning_of(helper: &str) -> String {
+    let stderr = stderr_of(helper);
+    assert_eq!(stderr.matches("warning: ").count(), 1, "{stderr}");
     stderr
 }
 

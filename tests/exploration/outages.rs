@@ -9,7 +9,7 @@ use redlock_quorum::testing::{Coverage, Exploration, Failure, FaultKind, Outages
 use redlock_quorum::{AcquireError, Once, RunError};
 use tokio::time::sleep;
 
-use crate::{assert_found, ms, secs, warning_of};
+use crate::{assert_found, ms, secs, stderr_of, warning_of};
 
 /// Its random faults do not reach the program, so each failure comes from an outage.
 fn only(outages: Outages) -> Exploration {
@@ -58,7 +58,8 @@ fn work_without_a_quorum_is_found_by_default() {
 }
 
 #[test]
-fn exploration_with_own_settings_has_no_outages() {
+#[ignore = "the body of a child process"]
+fn helper_explores_with_own_settings() {
     let default = || Exploration::new(1);
     for exploration in [
         default().seeds(0..2),
@@ -66,6 +67,7 @@ fn exploration_with_own_settings_has_no_outages() {
         default().add_kinds([FaultKind::Crash]),
         default().max_faulty_nodes(0),
         default().outages(Outages::Off),
+        default().outages(Outages::Off).seeds(0..2),
     ] {
         let coverage = exploration.run(|simulation| {
             simulation.start(["a"], async |process| _ = locked_work(&process).await);
@@ -73,6 +75,27 @@ fn exploration_with_own_settings_has_no_outages() {
         });
         assert_eq!(coverage.outages, 0, "{exploration:?}");
     }
+}
+
+#[test]
+fn own_settings_turn_outages_off_with_one_warning_each() {
+    let stderr = stderr_of("helper_explores_with_own_settings");
+    assert_eq!(stderr.lines().count(), 4, "{stderr}");
+    for warning in stderr.lines() {
+        assert!(warning.contains("tests no outages") && warning.contains(file!()), "{warning}");
+    }
+}
+
+#[test]
+#[ignore = "the body of a child process"]
+fn helper_explores_with_default_settings() {
+    let coverage = Exploration::new(1).run(|simulation| retries(simulation, secs(300)));
+    assert!(coverage.outages > 0);
+}
+
+#[test]
+fn default_settings_give_no_warning() {
+    assert_eq!(stderr_of("helper_explores_with_default_settings"), "");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::process::Command;
 
-use redlock_quorum::testing::{Exploration, FaultKind, FaultPlan, MemoryNodes, Simulation};
+use redlock_quorum::testing::{Exploration, FaultKind, FaultPlan, MemoryNodes, Outages, Simulation};
 use tokio::time::sleep;
 
 use crate::{ms, secs};
@@ -65,7 +65,11 @@ fn exploration_that_touches_no_lock_fails() {
         simulation.start(["a"], async |process| drop(process.redlock().mutex("x").acquire().await));
         simulation.run_to_end(secs(1));
     });
-    let no_minority = Exploration::new(1).seeds(0..2).kinds([FaultKind::Stop]).try_run(ignores_losses);
+    let no_minority = Exploration::new(1)
+        .outages(Outages::Off)
+        .seeds(0..2)
+        .kinds([FaultKind::Stop])
+        .try_run(ignores_losses);
     for (result, advice) in [(instant, "let the work take time"), (no_minority, "max_faulty_nodes")] {
         let report = result.expect_err("nothing was tested").to_string();
         assert!(report.contains("no fault touched a lock") && report.contains(advice), "{report}");
@@ -77,7 +81,7 @@ fn exploration_that_touches_no_lock_fails() {
 fn faulty_minority_includes_nodes_that_cannot_vote_yet() {
     for nodes in [3, 5] {
         let kinds = [FaultKind::Stop, FaultKind::RestartEmpty, FaultKind::Stall];
-        Exploration::new(nodes).seeds(0..8).kinds(kinds).run(|simulation| {
+        Exploration::new(nodes).outages(Outages::Off).seeds(0..8).kinds(kinds).run(|simulation| {
             simulation.start(["a"], async |process| {
                 for number in 0..40 {
                     let plain = process.redlock().mutex(format!("plain-{number}")).try_acquire().await;

@@ -1,6 +1,6 @@
 //! A slow quorum and a stalled runtime, by a call and as random faults.
 
-use redlock_quorum::testing::{Exploration, FaultKind, Partition, Simulation, Slowness};
+use redlock_quorum::testing::{Exploration, FaultKind, Outages, Partition, Simulation, Slowness};
 use tokio::time::{sleep, timeout};
 
 use crate::{ms, secs};
@@ -59,7 +59,7 @@ fn random_slow_quorum_finds_a_timeout_that_is_too_short() {
         });
         simulation.run_to_end(secs(300));
     };
-    let exploration = Exploration::new(1).seeds(0..20);
+    let exploration = Exploration::new(1).outages(Outages::Off).seeds(0..20);
     let failure = exploration.kinds([FaultKind::Stop]).add_kinds([FaultKind::SlowQuorum]).try_run(scenario);
     let report = failure.expect_err("a bug").to_string();
     assert!(report.contains("too short") && report.contains("node 0 answers after"), "{report}");
@@ -82,9 +82,14 @@ fn random_stalls_pass_work_that_run_cancels() {
             has_lost_in_a_stall.get() || in_stalls.into_iter().any(|(stall, _)| stall.contains("enters")),
         );
     };
-    Exploration::new(1).seeds(0..40).kinds([FaultKind::Partition, FaultKind::StalledRuntime]).run(scenario);
+    Exploration::new(1)
+        .outages(Outages::Off)
+        .seeds(0..40)
+        .kinds([FaultKind::Partition, FaultKind::StalledRuntime])
+        .run(scenario);
     assert!(has_lost_in_a_stall.get());
     Exploration::new(3)
+        .outages(Outages::Off)
         .seeds(0..10)
         .add_kinds([FaultKind::SlowQuorum, FaultKind::StalledRuntime])
         .run(scenario);

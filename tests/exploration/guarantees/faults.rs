@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{join, join3};
-use redlock_quorum::testing::{Exploration, FaultKind, Partition, Process, Simulation, with_stalls};
+use redlock_quorum::testing::{Exploration, FaultKind, Outages, Partition, Process, Simulation, with_stalls};
 use redlock_quorum::{AcquireError, Redlock, RestartProtection, RunError};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -92,13 +92,15 @@ fn heavy_slow_quorum_breaks_no_guarantee() {
             SLOWNESS.into_iter().zip((1..).map(|number| number * 1_000_000 + nodes as u64 * 1_000))
         {
             let seeds = seeds(2);
-            Exploration::new(nodes).max_faulty_nodes(0).seeds(seeds.start + offset..seeds.end + offset).run(
-                |simulation| {
+            Exploration::new(nodes)
+                .max_faulty_nodes(0)
+                .outages(Outages::Off)
+                .seeds(seeds.start + offset..seeds.end + offset)
+                .run(|simulation| {
                     let run =
                         |simulation: &mut Simulation| simulation.run_with_slow_quorum(slowness, FAULTS_END);
                     scenario(simulation, nodes, RestartProtection::Standard, OnceCell::new(), run);
-                },
-            );
+                });
         }
     }
 }
@@ -110,12 +112,13 @@ fn same_seed_repeats_the_history() {
         let timelines = || {
             let timelines = RefCell::new(Vec::new());
             let seeds = seeds(1);
-            let _ = Exploration::new(3).seeds(seeds.start..seeds.end.min(seeds.start + 20)).try_run(
-                |simulation| {
+            let _ = Exploration::new(3)
+                .outages(Outages::Off)
+                .seeds(seeds.start..seeds.end.min(seeds.start + 20))
+                .try_run(|simulation| {
                     scenario(simulation, 3, RestartProtection::Standard, kind.into(), run_faults);
                     timelines.borrow_mut().push(simulation.timeline());
-                },
-            );
+                });
             timelines.into_inner()
         };
         let first = timelines();
@@ -137,7 +140,7 @@ fn explore(quick: u64, protection: RestartProtection, faults: fn(usize) -> Explo
     for nodes in NODES {
         // The same seeds would give each number of nodes the same kinds and faults.
         let (seeds, offset) = (seeds(quick), nodes as u64 * 1_000_000);
-        let exploration = faults(nodes).seeds(seeds.start + offset..seeds.end + offset);
+        let exploration = faults(nodes).outages(Outages::Off).seeds(seeds.start + offset..seeds.end + offset);
         let coverage = exploration
             .run(|simulation| scenario(simulation, nodes, protection, OnceCell::new(), run_faults));
         println!("{nodes} nodes: {coverage:?}");

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use redlock_quorum::testing::{Exploration, FaultKind, Process, Simulation};
+use redlock_quorum::testing::{Exploration, FaultKind, Outages, Process, Simulation};
 use redlock_quorum::{AnyLock, LockHandle, Redlock, RestartProtection};
 use tokio::time::{sleep, timeout};
 
@@ -66,6 +66,7 @@ fn heavy_faults_give_strict_clients_readers_or_one_writer() {
             [Exploration::new(nodes), Exploration::new(nodes).max_faulty_nodes(nodes).kinds(kinds.concat())]
         {
             faults
+                .outages(Outages::Off)
                 .seeds(seeds.start + offset..seeds.end + offset)
                 .run(|simulation| compete(simulation, nodes));
         }

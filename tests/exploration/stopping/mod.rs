@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use harness::size;
-use redlock_quorum::testing::{Exploration, Failure, FaultKind, Process};
+use redlock_quorum::testing::{Exploration, Failure, FaultKind, Outages, Process};
 use redlock_quorum::{AnyLock, LeaderHandle, LockHandle, Redlock};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -39,7 +39,7 @@ fn explore(
     seeds: u64,
     program: impl AsyncFn(Process) + Clone + 'static,
 ) -> Result<(), Failure> {
-    let coverage = exploration.seeds(0..seeds).try_run(|simulation| {
+    let coverage = exploration.outages(Outages::Off).seeds(0..seeds).try_run(|simulation| {
         simulation.start(["a", "b"], program.clone());
         simulation.run_to_end(secs(600));
     })?;
@@ -204,7 +204,7 @@ mod job {
 
     #[test]
     fn recipe_leaves_the_rest_to_another_machine() {
-        Exploration::new(3).seeds(0..size::sized(20, 300)).run(|simulation| {
+        Exploration::new(3).outages(Outages::Off).seeds(0..size::sized(20, 300)).run(|simulation| {
             let copied = Rc::new(RefCell::new([false; 3]));
             let tables = copied.clone();
             simulation.start(["a", "b"], async move |process| {
