@@ -7,7 +7,7 @@ use harness::{Cluster, over, promptly, until};
 use redlock_quorum::{AcquireError, AnyLock, Once};
 use tokio::runtime::Runtime;
 
-use crate::common::{all_vote, connected, new_runtime, tried};
+use crate::common::{all_vote, connected, new_runtime, proxies_before, tried, type_into};
 
 #[test]
 fn first_try_after_a_thaw_gets_each_kind_of_lock() {
@@ -71,4 +71,44 @@ async fn try_fails_at_once_if_the_reconnect_is_refused() {
         let result = promptly(redlock.mutex("a").try_acquire()).await;
         assert!(matches!(result, Err(AcquireError::NoQuorum(_))), "{result:?}");
     }
+}
+
+/// A gateway has dropped two idle connections, and says so at their next use. The third server is down.
+#[tokio::test]
+async fn try_without_a_spare_node_waits_for_each_reconnect() {
+    let mut cluster = Cluster::start(3).await;
+    let proxies = proxies_before(&cluster).await;
+    let addresses = [proxies[0].address(), proxies[1].address(), cluster.servers[2].address()];
+    cluster.servers[2].kill();
+    let redlock = connected(over(addresses)).await;
+    proxies[0].close_after(Direction::ToServer, 0);
+    proxies[1].strand();
+    let (guard, ()) = tokio::join!(tried(redlock.mutex("a")), async {
+        until("the second attempt", async || cluster.servers[0].value("redlock:a").await.is_some()).await;
+        proxies[1].reset();
+    });
+    assert!(guard.is_some());
+}
+
+/// Each reconnect succeeds, and each attempt loses its connections again.
+#[tokio::test]
+async fn try_ends_although_its_connections_keep_closing() {
+    let cluster = Cluster::start(3).await;
+    let redlock = cluster.redlock().await;
+    type_into(&cluster.servers, &["CLIENT PAUSE 100000 WRITE"]).await;
+    let close = async {
+        loop {
+            for server in &cluster.servers {
+                if server.info("clients", "blocked_clients").await != "0" {
+                    server.kill_clients().await;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let result = tokio::select! {
+        result = promptly(redlock.mutex("a").try_acquire()) => result,
+        never = close => never,
+    };
+    assert!(matches!(result, Err(AcquireError::NoQuorum(_))), "{result:?}");
 }
