@@ -4,14 +4,19 @@ use std::time::Duration;
 
 use crate::client::Client;
 use crate::client::recovery::{WRONG_CLOCK, highest_by_own_clock};
-use crate::protocol::fencing::floor::FencingAfterDataLoss;
+use crate::protocol::fencing::floor::{ClockRule, FencingAfterDataLoss, Floor};
 use crate::protocol::fencing::marker::{Nonce, SharedConfig};
 use crate::protocol::fencing::recovery::rest_of_wait;
-use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, Refusal, Unknown};
+use crate::protocol::round::Round;
+use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, NodeIndex, Refusal, Unknown};
+
+const READY: &str = "has ended its wait; the next fenced lock or election readmits it";
 
 #[derive(Clone, Debug)]
 pub(crate) enum ElectionState {
     Votes,
+    /// Cannot vote now, but in the next attempt of any client.
+    Ready,
     /// `ready_in` is `None` unless the wait is under way.
     Waits {
         why: &'static str,
@@ -36,7 +41,14 @@ impl ElectionState {
         if round.count(has_marker) == 0 {
             return Vec::new();
         }
-        round.answers().flatten().map(|answer| ElectionState::of(client, &answer.reply)).collect()
+        let state = |(node, answer): (NodeIndex, &Answer)| {
+            if is_ready(client, node, &round) {
+                ElectionState::Ready
+            } else {
+                ElectionState::of(client, answer)
+            }
+        };
+        round.answers().flatten().map(|answer| &answer.reply).enumerate().map(state).collect()
     }
 
     fn of(client: &Client, answer: &Answer) -> ElectionState {
@@ -68,7 +80,7 @@ impl ElectionState {
                 "is new or has restarted; wait_for_an_operator needs a client that runs for max_ttl, and may need bootstrap"
             }
             FencingAfterDataLoss::TrustTheClock if rest.is_zero() => {
-                "has ended its wait; the next fenced lock or election readmits it, if a majority replies and no node has other settings"
+                "has ended its wait, but needs a majority that replies, right clocks, and no node that has had other settings within max_ttl"
             }
             FencingAfterDataLoss::TrustTheClock => {
                 let why = "is new, has restarted or has new settings, and waits for max_ttl";
@@ -81,6 +93,7 @@ impl ElectionState {
     pub(super) fn trouble(&self) -> Option<&str> {
         match self {
             ElectionState::Votes => None,
+            ElectionState::Ready => Some(READY),
             ElectionState::Waits { why, .. } => Some(why),
             ElectionState::OtherSettings(why) | ElectionState::Unavailable(why) => Some(why),
         }
@@ -89,6 +102,7 @@ impl ElectionState {
     pub(super) fn in_words(&self) -> String {
         match self {
             ElectionState::Votes => "can vote".to_owned(),
+            ElectionState::Ready => format!("cannot vote yet: {READY}"),
             ElectionState::Waits { why, ready_in: Some(rest) } => {
                 format!("cannot vote yet ({rest:.1?} left): {why}")
             }
@@ -97,4 +111,19 @@ impl ElectionState {
             ElectionState::Unavailable(why) => format!("cannot vote: {why}"),
         }
     }
+}
+
+/// Returns whether a new client that gets these answers would let the node vote at once.
+fn is_ready(client: &Client, node: NodeIndex, round: &Round) -> bool {
+    let Some(Answer::CannotVote(report)) = round.answer(node).map(|answer| &answer.reply) else {
+        return false;
+    };
+    let config = client.config();
+    let choice = client.fencing_after_data_loss();
+    let rule = ClockRule { choice, highest_by_own_clock: highest_by_own_clock(&*client.context.clock) };
+    let Ok(floor) = Floor::for_node(node, round, config.quorum, rule) else { return false };
+    let has_foreign_locks =
+        |answer: &Answer| matches!(answer, Answer::CannotVote(other) if other.foreign_locks_ms > 0);
+    let is_blocked = floor.is_by_the_clock && round.count(has_foreign_locks) > 0;
+    !is_blocked && rest_of_wait(report.age_ms, config.max_ttl, config.drift, choice).is_zero()
 }

@@ -3,5 +3,6 @@
 mod failover;
 mod leadership;
 mod observers;
+mod reconfigure;
 mod restarts;
 mod step_down;
