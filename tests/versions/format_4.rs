@@ -1,4 +1,5 @@
-//! Data format 4: the marker of a waiting node has the fields `since` and `had_other_settings`, which released versions ignore.
+//! Data format 4: the marker of a waiting node has the fields `since` and `had_other_settings`, which
+//! versions before 0.1.3 ignore.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,19 +10,25 @@ use tokio::process::Command;
 
 use crate::{build, released_versions};
 
-const MAX_TTL: Duration = Duration::from_secs(4);
+pub(crate) const MAX_TTL: Duration = Duration::from_secs(4);
 
-/// Runs a program under a fenced lock, and returns its token.
-async fn token(program: &Path, cluster: &Cluster, options: &[&str]) -> Option<u64> {
+pub(crate) fn command(program: &Path, cluster: &Cluster) -> Command {
     let mut command = Command::new(program);
     command.env("REDLOCK_NODES", cluster.addresses().join(","));
     command.envs(["REDLOCK_TTL", "REDLOCK_MAX_TTL"].map(|name| (name, format!("{MAX_TTL:?}"))));
+    command.kill_on_drop(true);
+    command
+}
+
+/// Runs a program under a fenced lock, and returns its token.
+pub(crate) async fn token(program: &Path, cluster: &Cluster, options: &[&str]) -> Option<u64> {
+    let mut command = command(program, cluster);
     command.args(["run", "a", "--fenced"]).args(options).args(["--", "printenv", "REDLOCK_TOKEN"]);
-    let output = promptly(command.kill_on_drop(true).output()).await.expect("started");
+    let output = promptly(command.output()).await.expect("started");
     String::from_utf8_lossy(&output.stdout).trim().parse().ok()
 }
 
-/// In the second round, the marker still has the time that the present version has stored in the first.
+/// Before 0.1.3, a version leaves the time of the first round in the marker. The second round must ignore it.
 #[tokio::test]
 async fn wait_that_one_version_begins_is_ended_by_the_other() {
     let (folder, present) = (build(), Path::new(env!("CARGO_BIN_EXE_redlock")));

@@ -37,7 +37,12 @@ async fn reconfigure_of_one_version_is_completed_by_the_other() {
         let released = folder.join(format!("redlock-{version}"));
         let cluster = Cluster::start(1).await;
         let mut last = token(present, &cluster, &[]).await.expect("a new namespace");
-        for (first, second) in [(present, &*released), (&*released, present)] {
+        let mut pairs = vec![(present, &*released)];
+        // The first command has no `reconfigure`.
+        if version != "a089313" {
+            pairs.push((&released, present));
+        }
+        for (first, second) in pairs {
             let start = Instant::now();
             reconfigure(first, &cluster).await;
             let next = token(second, &cluster, &[]).await.expect("after the wait");

@@ -5,6 +5,7 @@
 mod client;
 mod format_3;
 mod format_4;
+mod format_5;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
