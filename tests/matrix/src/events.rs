@@ -336,19 +336,18 @@ async fn subscribe_to_everything(servers: &Servers, clients: &mut Clients) {
     assert!(String::from_utf8_lossy(&received.concat()).contains("redlock#"), "no notification was received");
 }
 
-/// One deployment of docs/operations.md. Old and new clients compete before and after `reconfigure`.
+/// One deployment of docs/operations.md. Old and new clients compete, and `reconfigure` comes last.
 async fn redeploy(clients: &mut Clients, settings: &str, reconfigures: bool, max_ttl: Duration) {
-    const SIDE_BY_SIDE: Duration = Duration::from_secs(3);
+    const SIDE_BY_SIDE: Duration = Duration::from_secs(6);
     if reconfigures {
         clients.repeat(&format!("status {settings}"), "vote of each server").await;
     }
     clients.tell(&format!("deploy {settings}")).await;
     sleep(SIDE_BY_SIDE).await;
+    clients.tell("retire").await;
     if reconfigures {
         clients.repeat("reconfigure", "answer of each server").await;
     }
-    sleep(SIDE_BY_SIDE).await;
-    clients.tell("retire").await;
     let when = format!("with {settings}");
     tokio::join!(sleep(max_ttl), clients.progress(&when));
 }

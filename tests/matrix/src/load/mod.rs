@@ -75,7 +75,7 @@ impl Process {
         match *words {
             ["parts", number] => self.parts = number.parse()?,
             ["deploy", ref settings @ ..] => self.deploy(builder(settings)?),
-            // Steps 1, 3 and 4 of docs/operations.md#changing-the-servers
+            // Steps 1, 4 and 3 of docs/operations.md#changing-the-servers
             ["status", ref settings @ ..] => {
                 if self.operator.is_none() {
                     self.operator = Some(builder(settings)?.connect_lazy()?);
