@@ -7,7 +7,7 @@ use harness::{Cluster, over, promptly, until};
 use redlock_quorum::{AcquireError, AnyLock, Once};
 use tokio::runtime::Runtime;
 
-use crate::common::{all_vote, connected, new_runtime, proxies_before, tried, type_into};
+use crate::common::{all_vote, connected, new_runtime, proxies_before, tried};
 
 #[test]
 fn first_try_after_a_thaw_gets_each_kind_of_lock() {
@@ -90,25 +90,23 @@ async fn try_without_a_spare_node_waits_for_each_reconnect() {
     assert!(guard.is_some());
 }
 
-/// Each reconnect succeeds, and each attempt loses its connections again.
+/// Each reconnect succeeds, and each attempt loses its connection again.
 #[tokio::test]
-async fn try_ends_although_its_connections_keep_closing() {
-    let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
-    type_into(&cluster.servers, &["CLIENT PAUSE 100000 WRITE"]).await;
-    let close = async {
-        loop {
-            for server in &cluster.servers {
-                if server.info("clients", "blocked_clients").await != "0" {
-                    server.kill_clients().await;
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+async fn try_whose_connection_keeps_closing_makes_two_attempts() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let proxy = Proxy::before(server.port()).await;
+    let redlock = connected(over([proxy.address()]).connect_timeout(harness::PROMPT)).await;
+    proxy.delay([Direction::ToClient], Duration::from_millis(500));
+    let close_three_times = async {
+        for _ in 0..3 {
+            until("an attempt", async || server.type_in("DEL redlock:a").await).await;
+            proxy.reset();
         }
     };
-    let result = tokio::select! {
-        result = promptly(redlock.mutex("a").try_acquire()) => result,
-        never = close => never,
-    };
-    assert!(matches!(result, Err(AcquireError::NoQuorum(_))), "{result:?}");
+    tokio::select! {
+        // On a busy machine, a reply can overtake the reset, so any result is right.
+        _ = promptly(redlock.mutex("a").try_acquire()) => {}
+        () = close_three_times => panic!("a third attempt"),
+    }
 }

@@ -218,6 +218,25 @@ async fn deployment_rolled_back_before_reconfigure_elects_again() {
     follow_table(Trouble::Aborted).await;
 }
 
+/// All clients stop for each move. A server that keeps its marker does not know that it has missed tokens.
+#[tokio::test]
+async fn moving_back_keeps_tokens_increasing_only_after_the_deletion() {
+    join_all([true, false].map(async |deletes| {
+        let cluster = Cluster::start(2).await;
+        let mut tokens = Vec::new();
+        for (list, other) in [("A", 1), ("B", 0), ("A", 1)] {
+            let client = Deployment::start(&cluster, list, SHORT_TTL).await.redlock;
+            client.reconfigure().await.expect("the server runs");
+            tokens.push(client.fenced_mutex("a").acquire().await.expect("free").fencing_token());
+            if deletes {
+                cluster.servers[other].delete("redlock#node").await;
+            }
+        }
+        assert_eq!(tokens.is_sorted(), deletes, "{tokens:?}");
+    }))
+    .await;
+}
+
 #[tokio::test]
 async fn servers_changed_two_at_a_time_allow_two_holders() {
     let cluster = Cluster::start(5).await;
