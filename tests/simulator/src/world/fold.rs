@@ -335,10 +335,10 @@ fn hash_command(command: &Command, hasher: &mut impl Hasher) {
         Command::JoinWaitList { waited, key: _ } => (5_u8, waited).hash(hasher),
         Command::LeaveWaitList { key: _ } => 6_u8.hash(hasher),
         Command::Propose { ttl, fence, shared_config, key: _, value: _ } => {
-            (7_u8, ttl, fence, shared_config).hash(hasher)
+            (7_u8, ttl, fence, shared_config).hash(hasher);
         }
         Command::Raise { fence, shared_config, key: _, value: _ } => {
-            (8_u8, fence, shared_config).hash(hasher)
+            (8_u8, fence, shared_config).hash(hasher);
         }
         Command::CheckMarker { nonce, shared_config, intent, key: _ } => {
             (9_u8, nonce, shared_config, intent).hash(hasher);
