@@ -101,7 +101,7 @@ fn restarted_node_can_show_a_record_but_not_its_absence() {
 #[test]
 fn read_without_a_record_waits_for_the_last_node() {
     let job = new_job(AFTER_LAST_CALL);
-    assert!(!job.is_answered(&round(&[NO_RECORD])));
+    assert!(!job.is_answered(&round(&[NO_RECORD, DOWN, DOWN])));
     assert!(!job.is_answered(&round(&[NO_RECORD, NO_RECORD])));
     assert!(job.is_answered(&round(&[NO_RECORD, NO_RECORD, DOWN])));
     assert!(job.is_answered(&round(&[record(600)])));
@@ -109,7 +109,7 @@ fn read_without_a_record_waits_for_the_last_node() {
 
 #[test]
 fn write_and_search_for_lost_records_wait_for_the_last_node() {
-    assert!(!successful_job().is_answered(&round(&[Restored])));
+    assert!(!successful_job().is_answered(&round(&[Restored, DOWN, DOWN])));
     assert!(!successful_job().is_answered(&round(&[Restored, Restored])));
     assert!(successful_job().is_answered(&round(&[Restored, Restored, DOWN])));
     assert!(!new_job(AFTER_WRITING).is_answered(&round(&[record(600), record(600)])));
@@ -120,6 +120,12 @@ fn one_record_skips_the_job_and_is_extended_but_not_created() {
     let job = after(new_job(AFTER_LAST_CALL), &[NO_RECORD, NO_RECORD, record(5)]);
     assert!(job.has_found_record());
     assert_eq!(writes(&job), [(LIFE, false); 3]);
+}
+
+#[test]
+fn record_of_one_node_is_found() {
+    let found = Record::found_by(&round(&[NO_RECORD, NO_RECORD, record(5)]));
+    assert_eq!(found, Some(Record { since: Some(7), by: Some("other".into()) }));
 }
 
 #[test]
