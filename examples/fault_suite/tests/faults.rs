@@ -3,6 +3,7 @@
 //!
 //! Copy this file to your `tests` folder, and adapt the first three functions. The leader must write about
 //! every 50 ms, or an overlap can fall between two writes. No supervisor restarts a replica that exits.
+//! Each test needs both replicas to lead after a fault, or one could hide that the other has given up.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -48,8 +49,6 @@ struct Entry {
     replica: usize,
 }
 
-// Each test needs both replicas to lead after a fault. Otherwise, one could hide that the other has given up.
-
 #[test]
 fn crashed_leader_is_replaced() {
     let mut system = System::start("crash", LEASE);
@@ -65,19 +64,19 @@ fn crashed_leader_is_replaced() {
 #[test]
 fn paused_leader_is_fenced() {
     let system = System::start("pause", LEASE);
-    for _ in 0..3 {
+    for round in 1..=10 {
         let (leader, follower) = system.wait_for_leader();
         system.signal(leader, "STOP");
         system.wait_for_write(follower, TIMEOUT);
         system.signal(leader, "CONT");
         sleep(LEASE / 3); // time for a late write
         system.assert_fenced();
+        if round >= 3 && rejected_writes(&system) > 0 {
+            return; // a pause has fallen between the leader's check and its write
+        }
     }
-    // Only a pause between the leader's check and its write causes a late write. If none does, add rounds.
-    if rejected_writes(&system) == 0 {
-        // The test runner would hide `eprintln!`.
-        let _ = writeln!(std::io::stderr(), "warning: no late write was seen, so fencing is untested");
-    }
+    // The test runner would hide `eprintln!`.
+    let _ = writeln!(std::io::stderr(), "warning: no late write was seen, so fencing is untested");
 }
 
 #[test]
@@ -121,6 +120,7 @@ fn rolling_deployment_does_not_wait_for_a_lease() {
         let (leader, follower) = system.wait_for_leader();
         system.signal(follower, "TERM");
         system.restart(follower);
+        sleep(LEASE); // a follower that is still starting takes over too slowly to reveal a late write
         system.signal(leader, "TERM");
         system.wait_for_write(follower, max_handover);
         system.restart(leader);
@@ -166,9 +166,7 @@ impl System {
         command.args(format!("--port 0 --unixsocket {name}.sock --logfile {name}.log").split(' '));
         command.args(format!("--appendonly yes --appendfilename {name}.aof --appendfsync no").split(' '));
         // Each replica has its own user, so that it can be partitioned alone.
-        for replica in 0..2 {
-            command.args(format!("--user r{replica} on >secret ~* &* +@all").split(' '));
-        }
+        command.args("--user r0 on >secret ~* &* +@all --user r1 on >secret ~* &* +@all".split(' '));
         let server = Process(command.spawn().expect("redis-server in PATH"));
         wait_until(&format!("{name} replies"), TIMEOUT, || self.query::<()>(name, "PING").is_ok());
         server
