@@ -303,3 +303,14 @@ async fn step_that_starts_after_term_is_killed_by_the_watchdog() {
     assert!(!std::fs::read(holder.folder.join("worker")).expect("a file").is_empty(), "no step has started");
     assert!(!holder.runs("worker"));
 }
+
+/// A second TERM, from the watchdog, would abort the clean-up.
+#[tokio::test]
+async fn failed_renewals_send_term_only_once() {
+    let cluster = Cluster::start(1).await;
+    let script = "trap 'echo TERM >>signals' TERM; : >worker; while [ -e work ]; do sleep 0.2; done";
+    let mut holder = Holder::start(&cluster, "run job", "sh", script).await;
+    cluster.servers[0].type_in::<()>("ACL SETUSER default -pexpire").await;
+    assert_eq!(holder.exit_code().await, Some(124));
+    assert_eq!(std::fs::read_to_string(holder.folder.join("signals")).expect("a file"), "TERM\n");
+}

@@ -106,6 +106,8 @@ pub(crate) struct Members {
     pids: String,
     /// If the first process starts a group of its own, it has this id.
     pub(crate) program: Option<Pid>,
+    /// The command has sent TERM to all. A second one, from the watchdog, would abort their clean-up.
+    pub(crate) have_got_term: bool,
     /// From the last scan. They stay ours even if the processes that show the variable end.
     others: HashSet<Pid>,
 }
@@ -113,7 +115,7 @@ pub(crate) struct Members {
 impl Members {
     pub(crate) fn new(watchdog: Pid, pids: String) -> Self {
         let origin = Process::read(&watchdog.as_raw_nonzero().to_string()).and_then(|process| process.origin);
-        Members { watchdog, origin, pids, program: None, others: HashSet::new() }
+        Members { watchdog, origin, pids, program: None, have_got_term: false, others: HashSet::new() }
     }
 
     /// Returns the processes that still run, except the watchdog. Blocks.

@@ -278,6 +278,7 @@ impl<'a> Supervisor<'a> {
         for broadcast in self.broadcasts.drain(..) {
             broadcast.complete(&found);
         }
+        self.group.members.have_got_term = self.all_get_term;
         self.rest = found.into_iter().filter(|member| member.is_within(self.reach())).collect();
         let next = self.group.scan_if_changed(self.rest.clone());
         self.scan = sleep(SCAN_INTERVAL).then(|()| next).boxed();

@@ -66,7 +66,8 @@ impl ProcessGroup {
         self.deadline = now() + remaining;
         // If the watchdog has died, this process still ends the group.
         let program = Pid::as_raw(self.members.program);
-        let _ = writeln!(self.deadlines, "{} {program}", self.deadline.as_millis());
+        let have_got_term = self.members.have_got_term;
+        let _ = writeln!(self.deadlines, "{} {program} {have_got_term}", self.deadline.as_millis());
     }
 
     /// The scan begins when the future is polled.
@@ -160,22 +161,17 @@ pub(crate) fn run() -> Option<ExitCode> {
             }
         }
     });
-    let read = |line: String| {
-        let (deadline, program) = line.split_once(' ')?;
-        Some((Duration::from_millis(deadline.parse().ok()?), Pid::from_raw(program.parse().ok()?)))
-    };
-    // Without a first deadline, the program has not started.
-    let (mut deadline, program) = read(deadlines.recv().ok()?)?;
     let pids = std::env::var(PIDS).ok()?;
     let is_nested = pids.contains(' ');
     let mut members = Members::new(getpid(), pids);
-    members.program = program;
+    // Without a first deadline, the program has not started.
+    let mut deadline = read_deadline(&deadlines.recv().ok()?, &mut members)?;
     let mut has_asked = false;
     let mut scan = None;
     loop {
         let next = if has_asked { deadline } else { deadline.saturating_sub(grace) };
         match deadlines.recv_timeout(next.saturating_sub(now())) {
-            Ok(line) => (deadline, members.program) = read(line).unwrap_or((deadline, members.program)),
+            Ok(line) => deadline = read_deadline(&line, &mut members).unwrap_or(deadline),
             // The main process was stopped. It may continue later, but the lock expires before that.
             Err(RecvTimeoutError::Timeout) if !has_asked => {
                 has_asked = true;
@@ -201,13 +197,24 @@ pub(crate) fn run() -> Option<ExitCode> {
     Some(ExitCode::SUCCESS)
 }
 
-/// Sends TERM to all processes. Scans on another thread, so that a slow scan cannot delay KILL.
+/// Reads a line from [`ProcessGroup::set_deadline`], and updates `members`.
+fn read_deadline(line: &str, members: &mut Members) -> Option<Duration> {
+    let mut fields = line.split(' ');
+    let deadline = Duration::from_millis(fields.next()?.parse().ok()?);
+    members.program = Pid::from_raw(fields.next()?.parse().ok()?);
+    members.have_got_term = fields.next() == Some("true");
+    Some(deadline)
+}
+
+/// Sends TERM to all, unless the command has. Scans on another thread, so that a slow scan cannot delay KILL.
 fn terminate(members: &Members) -> Option<JoinHandle<Vec<Member>>> {
-    let broadcast = Broadcast::begin(members, Signal::TERM);
+    let broadcast = (!members.have_got_term).then(|| Broadcast::begin(members, Signal::TERM));
     let members = members.clone();
     let scan = move || {
         let found = members.scan();
-        broadcast.complete(&found);
+        if let Some(broadcast) = broadcast {
+            broadcast.complete(&found);
+        }
         found
     };
     std::thread::Builder::new().spawn(scan).ok()
