@@ -10,3 +10,4 @@ pub(crate) mod supervisor;
 mod table;
 pub(crate) mod terminal;
 pub(crate) mod watchdog;
+mod witness;

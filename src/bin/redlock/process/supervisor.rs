@@ -92,7 +92,7 @@ impl<'a> Expiry<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Unasked,
-    /// The first process has died of a signal, although this command has got neither TERM nor INT.
+    /// The first process has died of a signal or ended after Ctrl-C, but this command got no TERM or INT.
     Signalled,
     Interrupted,
     Stopped,
@@ -247,7 +247,8 @@ impl<'a> Supervisor<'a> {
     }
 
     fn on_end_of_first(&mut self, status: &io::Result<ExitStatus>) {
-        if FORWARDED.into_iter().any(|kind| has_died_of(status, kind)) {
+        let has_got_ctrl_c = self.group.end_witness();
+        if has_got_ctrl_c || FORWARDED.into_iter().any(|kind| has_died_of(status, kind)) {
             self.cause = self.cause.max(Cause::Signalled);
         }
         self.is_first_running = false;

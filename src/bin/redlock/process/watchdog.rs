@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use crate::process::members::{Broadcast, Member, Members, PIDS, Reach, WATCHDOG};
 use crate::process::signals::{FORWARDED, handle};
 use crate::process::table::now;
+use crate::process::witness::CtrlCWitness;
 
 /// How long a command waits for killed processes, and for the programs of nested commands. Some never end.
 const MAX_SWEEP: Duration = Duration::from_secs(2);
@@ -30,6 +31,7 @@ pub(crate) struct ProcessGroup {
     deadlines: ChildStdin,
     id: Pid,
     pub(crate) members: Members,
+    witness: Option<CtrlCWitness>,
     deadline: Duration,
     is_swept: bool,
 }
@@ -44,7 +46,8 @@ impl ProcessGroup {
         let deadlines = watchdog.stdin.take().expect("a pipe");
         let id = Pid::from_child(&watchdog);
         let members = Members::new(id, pids());
-        Ok(ProcessGroup { watchdog, deadlines, id, members, deadline: now(), is_swept: false })
+        let witness = CtrlCWitness::start(id);
+        Ok(ProcessGroup { watchdog, deadlines, id, members, witness, deadline: now(), is_swept: false })
     }
 
     /// Lets a program start in this group.
@@ -55,6 +58,11 @@ impl ProcessGroup {
     /// Call this once the first process is reaped. Unless a group keeps its id, a foreign process can get it.
     pub(crate) fn forget_ended_program(&mut self) {
         self.members.program.take_if(|group| test_kill_process_group(*group).is_err());
+    }
+
+    /// Returns whether the group has got Ctrl-C. Until this call, scans count the witness as a member.
+    pub(crate) fn end_witness(&mut self) -> bool {
+        self.witness.take().is_some_and(CtrlCWitness::end)
     }
 
     pub(crate) fn id(&self) -> Pid {
@@ -86,6 +94,7 @@ impl ProcessGroup {
     pub(crate) fn kill(&mut self, reach: Reach) {
         self.members.signal(reach, Signal::KILL);
         let _ = self.watchdog.wait();
+        self.end_witness();
     }
 
     /// See [`Members::sweep`]. Afterwards, the lock can be released, and a drop kills nothing.
