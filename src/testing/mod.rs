@@ -299,7 +299,7 @@ impl MemoryNodes {
         self.reconnect_client(self.number_of(client), 0..self.len());
     }
 
-    /// Like [`partition`](MemoryNodes::partition), for a [blocking](crate::blocking) client.
+    /// Like [`partition`](MemoryNodes::partition), for a [blocking] client.
     ///
     /// # Panics
     ///
@@ -315,7 +315,7 @@ impl MemoryNodes {
         self.partition(&client.client, nodes, partition);
     }
 
-    /// Like [`reconnect`](MemoryNodes::reconnect), for a [blocking](crate::blocking) client.
+    /// Like [`reconnect`](MemoryNodes::reconnect), for a [blocking] client.
     ///
     /// # Panics
     ///

@@ -44,7 +44,7 @@ impl Deployment {
         tokio::spawn(async move {
             let lead = async |leader| {
                 leaders.add(leader);
-                pending().await
+                pending::<()>().await;
             };
             election.run(lead).await
         })
