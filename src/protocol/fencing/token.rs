@@ -212,6 +212,11 @@ mod tests {
         );
     }
 
+    #[test]
+    fn last_token_and_the_next_number_differ_in_lua() {
+        assert!(FencingToken::LAST.as_u64() < 1 << f64::MANTISSA_DIGITS);
+    }
+
     /// With `memory://`, this keeps the tokens of a process above those of an earlier one.
     #[test]
     fn token_of_a_time_is_its_microseconds() {
