@@ -30,7 +30,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Some(_) => RedlockBuilder::from_env()?,
         None => Redlock::builder().nodes("memory://"),
     };
-    // Lazily, so that the replica also starts while Redis is down. It is not ready then.
+    // Lazily, so that the replica also starts while Redis is down.
     let redlock = builder.connect_lazy()?;
     let listener = TcpListener::bind(std::env::var("LISTEN").as_deref().unwrap_or("127.0.0.1:0")).await?;
     let address = listener.local_addr()?.to_string();
@@ -79,15 +79,15 @@ async fn follow(mut observer: Observer, address: watch::Sender<Option<String>>) 
     }
 }
 
-/// Returns the status and the headers of a response. Followers are ready, too: otherwise, a rolling update would wait for them forever.
+/// Returns the status and the headers of a response. Readiness does not depend on the election: a rolling
+/// update would wait forever for followers, and for a leader while the servers are changed.
 fn route(path: &str, election: &Election, leader: &watch::Receiver<Option<String>>) -> String {
     let (status, is_stopping) = (election.status(), leader.has_changed().is_err());
     // The observer can still name this replica after it has lost its lease.
     let other = leader.borrow().clone().filter(|leader| leader != status.candidate());
     match other {
         _ if is_stopping => "503 Service Unavailable".to_owned(),
-        _ if status.is_leader() => "200 OK".to_owned(),
-        Some(_) if path == "/ready" => "200 OK".to_owned(),
+        _ if path == "/ready" || status.is_leader() => "200 OK".to_owned(),
         Some(leader) => format!("307 Temporary Redirect\r\nLocation: http://{leader}{path}"),
         None => "503 Service Unavailable".to_owned(),
     }

@@ -90,7 +90,8 @@ async fn leader_steps_down_on_sigterm_and_the_follower_takes_over() {
     promptly(cluster.redlock().await.bootstrap()).await.expect("all nodes run");
     cluster.servers.iter_mut().for_each(|server| server.pause());
     let mut first = Replica::start(&cluster).await;
-    first.responds("/ready", "503 Service").await;
+    first.responds("/ready", "200 OK").await;
+    first.responds("/jobs", "503 Service").await;
     cluster.servers.iter_mut().for_each(|server| server.cont());
     first.responds("/jobs", "200 OK").await;
 
