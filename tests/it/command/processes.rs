@@ -314,3 +314,15 @@ async fn failed_renewals_send_term_only_once() {
     assert_eq!(holder.exit_code().await, Some(124));
     assert_eq!(std::fs::read_to_string(holder.folder.join("signals")).expect("a file"), "TERM\n");
 }
+
+/// The script stops the command during the scan that follows TERM, as a busy machine would delay it.
+#[tokio::test]
+async fn slow_scan_causes_no_second_term() {
+    let cluster = Cluster::start(1).await;
+    let script = "trap 'kill -STOP $PPID; echo TERM >>signals' TERM; : >worker
+        while [ -e work ]; do read _; done";
+    let holder = Holder::start(&cluster, "run job", "sh", script).await;
+    cluster.servers[0].type_in::<()>("ACL SETUSER default -pexpire").await;
+    until_within(PROMPT * 2, "the watchdog kills the script", async || !holder.runs("first")).await;
+    assert_eq!(std::fs::read_to_string(holder.folder.join("signals")).expect("a file"), "TERM\n");
+}

@@ -111,7 +111,6 @@ pub(crate) struct Supervisor<'a> {
     cause: Cause,
     kill_at: Instant,
     is_ctrl_c: bool,
-    all_get_term: bool,
     scan: BoxFuture<'static, Vec<Member>>,
     /// They wait for the scan.
     broadcasts: Vec<Broadcast>,
@@ -139,7 +138,6 @@ impl<'a> Supervisor<'a> {
             cause: Cause::Unasked,
             kill_at: after(FOREVER),
             is_ctrl_c: false,
-            all_get_term: false,
             scan: pending().boxed(),
             broadcasts: Vec::new(),
             rest: Vec::new(),
@@ -257,7 +255,7 @@ impl<'a> Supervisor<'a> {
         }
         if self.cause != Cause::Unasked {
             // Background processes of a script ignore INT. But a second TERM makes many workers abort.
-            if !self.all_get_term {
+            if !self.group.members.have_got_term {
                 self.signal_all(Signal::TERM);
             }
             self.signal_all(Signal::CONT);
@@ -267,11 +265,15 @@ impl<'a> Supervisor<'a> {
     }
 
     fn signal_all(&mut self, kind: Signal) {
+        if kind == Signal::TERM {
+            // The watchdog must know at once: on a busy machine, its own TERM is due before the scan ends.
+            self.group.members.have_got_term = true;
+            self.group.set_deadline(self.expiry.until_watchdog_kills());
+        }
         if self.broadcasts.is_empty() {
             self.scan = self.group.scan().boxed();
         }
         self.broadcasts.push(Broadcast::begin(&self.group.members, kind));
-        self.all_get_term |= kind == Signal::TERM;
     }
 
     fn on_scan(&mut self, found: Vec<Member>) {
@@ -279,7 +281,6 @@ impl<'a> Supervisor<'a> {
         for broadcast in self.broadcasts.drain(..) {
             broadcast.complete(&found);
         }
-        self.group.members.have_got_term = self.all_get_term;
         self.rest = found.into_iter().filter(|member| member.is_within(self.reach())).collect();
         let next = self.group.scan_if_changed(self.rest.clone());
         self.scan = sleep(SCAN_INTERVAL).then(|()| next).boxed();
