@@ -38,9 +38,12 @@ async fn no_process_of_the_program_outlives_the_lock() {
         Fault::LockDeleted,
     ];
     let mut smallest = [Duration::MAX; FAULTS.len()];
-    for _ in 0..sized(1, 50) {
-        let margins = join_all(FAULTS.map(margin_after)).await;
-        smallest.iter_mut().zip(margins).for_each(|(smallest, margin)| *smallest = margin.min(*smallest));
+    for _ in 0..sized(1, 25) {
+        // Each round waits for a whole ttl, so the full version has two at a time.
+        let rounds = (0..sized(1, 2)).map(|_| join_all(FAULTS.map(margin_after)));
+        for margins in join_all(rounds).await {
+            smallest.iter_mut().zip(margins).for_each(|(smallest, margin)| *smallest = margin.min(*smallest));
+        }
     }
     println!("smallest time between the end of the program and the end of the lock:");
     FAULTS.iter().zip(smallest).for_each(|(fault, margin)| println!("{fault:?}: {margin:?}"));

@@ -98,7 +98,7 @@ fn each_history(check: &impl AsyncFn(Kind, &MemoryNodes, usize, &mut StdRng) -> 
 
 /// Guarantee: Recovery
 #[test]
-fn running_clients_get_each_lock_from_any_majority() {
+fn heavy_running_clients_get_each_lock_from_any_majority() {
     each_history(&async |kind, nodes, count, random| {
         let has_held = tokio::sync::Notify::new();
         let compete = async |client: Redlock| loop {
@@ -123,7 +123,7 @@ fn running_clients_get_each_lock_from_any_majority() {
 
 /// Guarantee: Recovery
 #[test]
-fn short_lived_clients_get_each_lock_from_any_majority() {
+fn heavy_short_lived_clients_get_each_lock_from_any_majority() {
     each_history(&async |kind, nodes, count, random| {
         random_past(nodes, count, random, async || _ = kind.run_script(nodes).await).await;
         let scripts = async {
