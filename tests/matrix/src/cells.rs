@@ -146,6 +146,12 @@ impl Cell {
         EVENTS.iter().flat_map(|(event, deployments)| deployments.iter().map(|each| Cell(*each, *event)))
     }
 
+    /// How many of `--jobs` the cell takes. With its [parts](crate::shipped::PARTS), the load of the shipped
+    /// servers needs up to a quarter of a core. With much less, it renews too late after a restart.
+    pub(crate) fn jobs(self) -> usize {
+        if self.0 == Shipped { 3 } else { 1 }
+    }
+
     pub(crate) fn has_exception(self) -> bool {
         EXCEPTIONS.contains(&self)
     }

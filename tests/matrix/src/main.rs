@@ -8,7 +8,9 @@
 //! ```
 //!
 //! `--jobs` sets how many cells run at once. Each needs up to a tenth of a core. With less, its clients exceed their timeouts, and
-//! make no progress. `--load` names the load of a released version, which `tests/versions/build` builds. `--released` names the
+//! make no progress. A cell `Shipped/` counts as three.
+//!
+//! `--load` names the load of a released version, which `tests/versions/build` builds. `--released` names the
 //! folder that this script prints: a mutex of each released version then competes with the [readers].
 //!
 //! The matrix needs `redis-server` 7 or later, or the server program in `REDLOCK_TEST_SERVER`. The cells
@@ -31,6 +33,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use futures::executor::block_on;
+use tokio::sync::Semaphore;
 
 use self::cells::{Cell, SHORT};
 
@@ -76,12 +81,14 @@ fn matrix() -> ExitCode {
     println!("{LEGEND}\n");
     let (started, next, passed) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
     let failed = Mutex::new(Vec::new());
+    let free_jobs = Semaphore::new(jobs);
     let work = || loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         if number >= cells.len() && started.elapsed() >= length {
             return;
         }
         let cell = cells[number % cells.len()];
+        let _jobs = block_on(free_jobs.acquire_many(cell.jobs().min(jobs) as u32)).expect("never closed");
         match run_apart(cell, &load, released.as_deref()) {
             Ok(Some(outcome)) => {
                 println!("ok      {cell:39} {outcome}");
