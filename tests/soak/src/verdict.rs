@@ -61,6 +61,8 @@ pub(crate) struct Verdict {
     /// The periods in which a worker did not run although the soak had not paused it.
     pub(crate) standstills: Vec<(String, Moment, Moment)>,
     pub(crate) violations: Vec<Violation>,
+    /// When each write had been committed, by worker and number. A killed worker may not have logged its last one.
+    committed: BTreeMap<(String, u64), Moment>,
 }
 
 #[derive(Clone, Debug)]
@@ -118,7 +120,10 @@ impl Verdict {
                 }
                 Ok(Line::Lost { told }) => self.told(worker, told, valid_until, doings),
                 Ok(Line::Wrote { number, done }) => match of_worker.get(&number) {
-                    Some(write) => self.in_time(write, valid_until, done, doings),
+                    Some(write) => {
+                        self.committed.insert((worker.to_owned(), number), done);
+                        self.in_time(write, valid_until, done, doings);
+                    }
                     None => self.violated("missing write", Some(done), format!("{number} of {worker}")),
                 },
                 Ok(Line::Busy) => self.busy += 1,
@@ -163,7 +168,9 @@ impl Verdict {
         // The counter before the writes of paused workers.
         let mut undisturbed = None;
         for write in writes {
-            if doings.stop_within(&write.worker, write.checked, write.written).is_some() {
+            // Until the commit, others still read the old number.
+            let done = self.committed.get(&(write.worker.clone(), write.number)).unwrap_or(&write.written);
+            if doings.stop_within(&write.worker, write.checked, *done).is_some() {
                 if write.read != value {
                     self.stale += 1;
                 }
@@ -268,6 +275,18 @@ mod tests {
         assert_eq!(violations(&disturbed, 2, "nobody"), 1);
         let again = [&disturbed[..], &[write("c", 1, 4)]].concat();
         assert_eq!(violations(&again, 2, "b"), 1);
+    }
+
+    #[test]
+    fn pause_excuses_a_write_only_before_its_commit() {
+        let logs = BTreeMap::from([("a".to_owned(), "granted 0 1\nvalid 90\nwrote 2 30\n".to_owned())]);
+        let violations = |from| {
+            let stops = vec![("a".to_owned(), Moment(from), Moment(from + 20))];
+            let doings = Doings { stops, ..Doings::default() };
+            judge(&logs, &[write("a", 0, 2), write("b", 0, 29)], 1, &doings).violations.len()
+        };
+        assert_eq!(violations(5), 0);
+        assert_eq!(violations(31), 1);
     }
 
     #[test]
