@@ -106,7 +106,8 @@ pub(crate) struct Members {
     pids: String,
     /// If the first process starts a group of its own, it has this id.
     pub(crate) program: Option<Pid>,
-    /// The command has begun to send TERM to all. A second one would abort their clean-up.
+    /// The command has sent TERM to all, or is about to because the lock ends. A second one, from the
+    /// watchdog, would abort their clean-up.
     pub(crate) have_got_term: bool,
     /// From the last scan. They stay ours even if the processes that show the variable end.
     others: HashSet<Pid>,

@@ -111,6 +111,7 @@ pub(crate) struct Supervisor<'a> {
     cause: Cause,
     kill_at: Instant,
     is_ctrl_c: bool,
+    all_get_term: bool,
     scan: BoxFuture<'static, Vec<Member>>,
     /// They wait for the scan.
     broadcasts: Vec<Broadcast>,
@@ -138,6 +139,7 @@ impl<'a> Supervisor<'a> {
             cause: Cause::Unasked,
             kill_at: after(FOREVER),
             is_ctrl_c: false,
+            all_get_term: false,
             scan: pending().boxed(),
             broadcasts: Vec::new(),
             rest: Vec::new(),
@@ -178,8 +180,10 @@ impl<'a> Supervisor<'a> {
         if !self.is_first_running {
             self.group.forget_ended_program();
         }
-        self.group.set_deadline(self.expiry.until_watchdog_kills());
         let until_term = self.expiry.until_term();
+        // The TERM of the watchdog is due soon after ours. On a busy machine, the scan would end too late.
+        self.group.members.have_got_term |= until_term.is_zero();
+        self.group.set_deadline(self.expiry.until_watchdog_kills());
         if until_term.is_zero() {
             let renewal = self.expiry.lock.map(|lock| lock.last_report().to_string()).unwrap_or_default();
             self.stop(Cause::Lost, &format!("the lock cannot be renewed; last attempt: {renewal}"));
@@ -255,7 +259,7 @@ impl<'a> Supervisor<'a> {
         }
         if self.cause != Cause::Unasked {
             // Background processes of a script ignore INT. But a second TERM makes many workers abort.
-            if !self.group.members.have_got_term {
+            if !self.all_get_term {
                 self.signal_all(Signal::TERM);
             }
             self.signal_all(Signal::CONT);
@@ -265,15 +269,11 @@ impl<'a> Supervisor<'a> {
     }
 
     fn signal_all(&mut self, kind: Signal) {
-        if kind == Signal::TERM {
-            // The watchdog must know at once: on a busy machine, its own TERM is due before the scan ends.
-            self.group.members.have_got_term = true;
-            self.group.set_deadline(self.expiry.until_watchdog_kills());
-        }
         if self.broadcasts.is_empty() {
             self.scan = self.group.scan().boxed();
         }
         self.broadcasts.push(Broadcast::begin(&self.group.members, kind));
+        self.all_get_term |= kind == Signal::TERM;
     }
 
     fn on_scan(&mut self, found: Vec<Member>) {
@@ -281,6 +281,7 @@ impl<'a> Supervisor<'a> {
         for broadcast in self.broadcasts.drain(..) {
             broadcast.complete(&found);
         }
+        self.group.members.have_got_term = self.all_get_term;
         self.rest = found.into_iter().filter(|member| member.is_within(self.reach())).collect();
         let next = self.group.scan_if_changed(self.rest.clone());
         self.scan = sleep(SCAN_INTERVAL).then(|()| next).boxed();
