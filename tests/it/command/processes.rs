@@ -326,3 +326,13 @@ async fn slow_scan_causes_no_second_term() {
     until_within(PROMPT * 2, "the watchdog kills the script", async || !holder.runs("first")).await;
     assert_eq!(std::fs::read_to_string(holder.folder.join("signals")).expect("a file"), "TERM\n");
 }
+
+/// The script kills the command before its scan has found the step.
+#[tokio::test]
+async fn step_gets_term_although_the_command_dies_while_it_forwards() {
+    let cluster = Cluster::start(1).await;
+    let script = "trap 'kill -KILL $PPID' TERM; timeout 100 sh work & read _";
+    let holder = Holder::start(&cluster, "run job", "sh", script).await;
+    holder.signal(Signal::TERM);
+    until("the step gets TERM", async || holder.has("term")).await;
+}
