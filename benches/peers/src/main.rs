@@ -2,6 +2,7 @@
 //!
 //! `tables.rs` says what is measured. This process runs the proxies, and starts new client processes for each turn.
 
+mod disk;
 mod figures;
 mod library;
 mod measure;
@@ -12,12 +13,13 @@ mod tables;
 mod timer;
 mod work;
 
+use crate::disk::Persistence;
 use crate::network::Network;
 use crate::tables::Table;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const USAGE: &str = "usage: benches/peers/run [network|contention|loopback [TEXT]]";
+const USAGE: &str = "usage: benches/peers/run [network|contention|loopback|process|persistence [TEXT]]";
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -39,15 +41,15 @@ fn write_page() -> Result<()> {
     page::write("conditions", &page::conditions())
 }
 
-/// Prints and returns the tables, with the rows whose first cells contain `only`.
+/// Prints the rows whose first cells contain `only`, and returns the tables for the page.
 #[tokio::main(flavor = "current_thread")]
 async fn measure(tables: &[Table], only: &str) -> Result<Vec<String>> {
-    let mut network = Network::start()?;
+    let mut network = Network::start(Persistence::Off)?;
     let namespace_is_old_at = tables::create_fenced_namespace(&mut network).await?;
     let mut results = Vec::new();
     for &table in tables {
         let mut cases = table.cases();
-        cases.retain(|case| case.cells().contains(only));
+        cases.retain(|case| table.first_cells(*case).contains(only));
         if cases.is_empty() {
             return Err(format!("no row contains {only:?}").into());
         }
@@ -55,13 +57,13 @@ async fn measure(tables: &[Table], only: &str) -> Result<Vec<String>> {
         if table == Table::Contention {
             tokio::time::sleep_until(namespace_is_old_at).await;
         }
-        let mut lines = vec![table.header().to_owned()];
+        let mut rows = Vec::new();
         for case in cases {
             let row = table.measure_row(case, &mut network).await?;
-            println!("{row}");
-            lines.push(row);
+            println!("{}", row.line);
+            rows.push(row);
         }
-        results.push(lines.join("\n"));
+        results.push(table.for_page(&rows));
     }
     Ok(results)
 }

@@ -8,6 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
 use crate::Result;
+use crate::disk::Persistence;
 use crate::figures::Turn;
 use crate::network::{Layout, Network};
 use crate::work::{Call, Order, Peer, now};
@@ -16,6 +17,8 @@ use crate::work::{Call, Order, Peer, now};
 pub enum Load {
     /// One process, and a new lock name for each call.
     Free { callers: usize },
+    /// One process, whose callers want the same lock, and release it at once.
+    Shared { callers: usize },
     /// One lock. Each process asks for it again as soon as it has released it.
     Contended { processes: usize, hold: Duration },
 }
@@ -23,7 +26,7 @@ pub enum Load {
 impl Load {
     pub fn callers(self) -> usize {
         match self {
-            Load::Free { callers } => callers,
+            Load::Free { callers } | Load::Shared { callers } => callers,
             Load::Contended { processes, .. } => processes,
         }
     }
@@ -33,16 +36,23 @@ impl Load {
 #[derive(Clone, Copy)]
 pub struct Case {
     pub layout: Layout,
+    pub persistence: Persistence,
     pub load: Load,
     /// Of each turn.
     pub length: Duration,
 }
 
 impl Case {
+    pub fn new(layout: Layout, load: Load, length: Duration) -> Self {
+        Case { layout, persistence: Persistence::Off, load, length }
+    }
+
     /// The first cells of the row.
     pub fn cells(self) -> String {
         match self.load {
-            Load::Free { callers } => format!("{} | {callers}", self.layout.cells()),
+            Load::Free { callers } | Load::Shared { callers } => {
+                format!("{} | {callers}", self.layout.cells())
+            }
             Load::Contended { processes, .. } => format!("{} | {processes} processes", self.layout.cells()),
         }
     }
@@ -67,11 +77,12 @@ impl Case {
     /// Fails if two holds of one lock overlap.
     async fn turn(self, network: &mut Network, peer: Peer) -> Result<Turn> {
         let nodes = network.heal(self.layout).await?;
+        // An earlier turn may have left its keys behind.
+        let shared_lock = Some(format!("shared/{}", now()));
         let (processes, order) = match self.load {
             Load::Free { callers } => (1, Order { peer, nodes, callers, shared_lock: None, hold: 0 }),
+            Load::Shared { callers } => (1, Order { peer, nodes, callers, shared_lock, hold: 0 }),
             Load::Contended { processes, hold } => {
-                // An earlier turn may have left its keys behind.
-                let shared_lock = Some(format!("shared/{}", now()));
                 (processes, Order { peer, nodes, callers: 1, shared_lock, hold: hold.as_micros() as u64 })
             }
         };
@@ -102,7 +113,7 @@ impl Case {
 
 fn spawn(order: &Order) -> Result<Child> {
     let mut command = match order.peer {
-        Peer::Redsync { .. } => Command::new("target/redsync"),
+        Peer::Redsync { .. } | Peer::Rueidislock | Peer::Redislock => Command::new("target/go-peers"),
         Peer::Mutex | Peer::Fenced | Peer::Rslock { .. } => Command::new(std::env::current_exe()?),
     };
     command.arg("--work").arg(serde_json::to_string(order)?);

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use harness::blocking::Servers;
 
 use crate::Result;
+use crate::disk::Persistence;
 use crate::figures::median;
 use crate::proxy::{Link, Proxy};
 
@@ -39,6 +40,10 @@ pub struct Layout {
 }
 
 impl Layout {
+    pub fn loopback(servers: usize) -> Self {
+        Layout { round_trip: None, servers, health: Health::Healthy }
+    }
+
     /// The first cells of a row.
     pub fn cells(self) -> String {
         let Some(round_trip) = self.round_trip else { return self.servers.to_string() };
@@ -60,8 +65,8 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn start() -> Result<Self> {
-        let servers = Servers::start(MAX_SERVERS);
+    pub fn start(persistence: Persistence) -> Result<Self> {
+        let servers = Servers::start_with(vec![persistence.server_arguments(); MAX_SERVERS]);
         let mut proxies = Vec::new();
         for address in &servers.addresses {
             proxies.push(Proxy::before(address.parse()?)?);

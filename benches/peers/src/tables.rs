@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::disk::{Persistence, time_flushes};
 use crate::figures::{Turn, failures, longest_wait, median, median_rate, percentile_99};
 use crate::library::redlock;
 use crate::measure::{Case, Load};
@@ -12,6 +13,7 @@ use crate::network::{Health, Layout, Network};
 use crate::page::short;
 use crate::work::Peer;
 
+const REGIONS: Option<Duration> = Some(Duration::from_millis(20));
 const SLOW_NETWORK: Option<Duration> = Some(Duration::from_millis(2));
 const FAST_NETWORK: Option<Duration> = Some(Duration::from_micros(500));
 
@@ -30,16 +32,28 @@ pub enum Table {
     Network,
     Contention,
     Loopback,
+    Process,
+    Persistence,
+}
+
+pub struct Row {
+    pub line: String,
+    round_trip: Option<Duration>,
+    /// Our share of the rate that the network allows, if the table shows it.
+    percent_of_limit: Option<u32>,
 }
 
 impl Table {
-    pub const ALL: [Table; 3] = [Table::Network, Table::Contention, Table::Loopback];
+    pub const ALL: [Table; 5] =
+        [Table::Network, Table::Contention, Table::Loopback, Table::Process, Table::Persistence];
 
     pub fn name(self) -> &'static str {
         match self {
             Table::Network => "network",
             Table::Contention => "contention",
             Table::Loopback => "loopback",
+            Table::Process => "process",
+            Table::Persistence => "persistence",
         }
     }
 
@@ -56,6 +70,14 @@ impl Table {
             Table::Loopback => {
                 "| servers | callers | redlock-quorum | rslock | ratio |\n|--:|--:|--:|--:|--:|"
             }
+            Table::Process => {
+                "| servers | callers | redlock-quorum | rueidislock | ratio | bsm/redislock | ratio |\n\
+                 |--:|--:|--:|--:|--:|--:|--:|"
+            }
+            Table::Persistence => {
+                "| servers | callers | persistence | redlock-quorum | rslock | ratio | flush in ms |\n\
+                 |--:|--:|---|--:|--:|--:|--:|"
+            }
         }
     }
 
@@ -64,17 +86,43 @@ impl Table {
             Table::Network => network_cases(),
             Table::Contention => contention_cases(),
             Table::Loopback => loopback_cases(),
+            Table::Process => process_cases(),
+            Table::Persistence => persistence_cases(),
         }
     }
 
-    pub async fn measure_row(self, case: Case, network: &mut Network) -> Result<String> {
+    pub fn first_cells(self, case: Case) -> String {
+        match self {
+            Table::Persistence => format!("{} | {}", case.cells(), case.persistence.cell()),
+            Table::Network | Table::Contention | Table::Loopback | Table::Process => case.cells(),
+        }
+    }
+
+    pub async fn measure_row(self, case: Case, network: &mut Network) -> Result<Row> {
         network.calibrate(case.layout).await?;
-        let cells = match self {
-            Table::Network => network_cells(case, network).await?,
-            Table::Contention => contention_cells(case, network).await?,
-            Table::Loopback => loopback_cells(case, network).await?,
+        let (cells, percent_of_limit) = match self {
+            Table::Network => {
+                let (cells, percent) = network_cells(case, network).await?;
+                (cells, Some(percent))
+            }
+            Table::Contention => (contention_cells(case, network).await?, None),
+            Table::Loopback => (loopback_cells(case, network).await?, None),
+            Table::Process => (process_cells(case, network).await?, None),
+            Table::Persistence => (persistence_cells(case).await?, None),
         };
-        Ok(format!("| {} | {} |", case.cells(), cells.join(" | ")))
+        let line = format!("| {} | {} |", self.first_cells(case), cells.join(" | "));
+        Ok(Row { line, round_trip: case.layout.round_trip, percent_of_limit })
+    }
+
+    /// Of the rows for the fast network, keeps only the one that is farthest from its limit.
+    pub fn for_page(self, rows: &[Row]) -> String {
+        let (mut fast, mut shown): (Vec<_>, Vec<_>) =
+            rows.iter().partition(|row| row.round_trip == FAST_NETWORK);
+        fast.retain(|row| row.percent_of_limit.is_some());
+        shown.extend(fast.into_iter().min_by_key(|row| row.percent_of_limit));
+        let mut lines = vec![self.header()];
+        lines.extend(shown.iter().map(|row| row.line.as_str()));
+        lines.join("\n")
     }
 }
 
@@ -94,20 +142,17 @@ fn network_cases() -> Vec<Case> {
         for (servers, healths) in [(1, &[Health::Healthy][..]), (3, &Health::ALL), (5, &Health::ALL)] {
             for &health in healths {
                 let layout = Layout { round_trip, servers, health };
-                cases.push(Case {
-                    layout,
-                    load: Load::Free { callers },
-                    length: Duration::from_millis(millis),
-                });
+                cases.push(Case::new(layout, Load::Free { callers }, Duration::from_millis(millis)));
             }
         }
     }
     cases
 }
 
-async fn network_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
+/// Also returns our share of the limit, in percent.
+async fn network_cells(case: Case, network: &mut Network) -> Result<(Vec<String>, u32)> {
     let max_backoff = DEFAULT_BACKOFF;
-    let redsync = |fail_fast| Peer::Redsync { fail_fast, max_backoff };
+    let redsync = |fail_fast| redsync(case.layout, fail_fast, max_backoff);
     let peers = [Peer::Mutex, Peer::Rslock { nodelay: true, max_backoff }, redsync(true), redsync(false)];
     let mut round_trips = network.ping(case.layout).await?;
     let [ours, rslock, redsync @ ..] = case.rounds(network, 3, peers).await?;
@@ -115,9 +160,9 @@ async fn network_cells(case: Case, network: &mut Network) -> Result<Vec<String>>
 
     let redsync = better(redsync, median_rate);
     let limit = case.load.callers() as f64 / (2.0 * median(round_trips));
-    let reached = format!("{:.0} %", 100.0 * median_rate(&ours) / limit);
+    let percent = (100.0 * median_rate(&ours) / limit).round() as u32;
     let cell = |turns| format!("{} ({}){}", short(median_rate(turns)), percentile_99(turns), failures(turns));
-    Ok(vec![short(limit), reached, cell(&ours), cell(&rslock), cell(&redsync)])
+    Ok((vec![short(limit), format!("{percent} %"), cell(&ours), cell(&rslock), cell(&redsync)], percent))
 }
 
 fn contention_cases() -> Vec<Case> {
@@ -127,9 +172,14 @@ fn contention_cases() -> Vec<Case> {
             for &health in healths {
                 let layout = Layout { round_trip, health, ..CONTENDED };
                 let load = Load::Contended { processes, hold: HOLD };
-                cases.push(Case { layout, load, length: Duration::from_secs(2) });
+                cases.push(Case::new(layout, load, Duration::from_secs(2)));
             }
         }
+    }
+    for health in [Health::Healthy, Health::Down] {
+        let layout = Layout { round_trip: REGIONS, health, ..CONTENDED };
+        // Serving each process once takes 1.6 s.
+        cases.push(Case::new(layout, Load::Contended { processes: 32, hold: HOLD }, Duration::from_secs(8)));
     }
     cases
 }
@@ -138,7 +188,7 @@ async fn contention_cells(case: Case, network: &mut Network) -> Result<Vec<Strin
     // A short backoff finds a free lock sooner, and a long one splits fewer votes.
     let backoffs = [case.load.callers() as u64 * 1_000, DEFAULT_BACKOFF];
     let rslock = backoffs.map(|max_backoff| Peer::Rslock { nodelay: true, max_backoff });
-    let redsync = backoffs.map(|max_backoff| Peer::Redsync { fail_fast: true, max_backoff });
+    let redsync = backoffs.map(|max_backoff| redsync(case.layout, true, max_backoff));
     let in_use = |turns: &[Turn]| median(turns.iter().map(Turn::percent_in_use));
 
     let [mutex, fenced] = case.rounds(network, 1, [Peer::Mutex, Peer::Fenced]).await?;
@@ -149,10 +199,7 @@ async fn contention_cells(case: Case, network: &mut Network) -> Result<Vec<Strin
 }
 
 fn loopback_cases() -> Vec<Case> {
-    let case = |servers, load| {
-        let layout = Layout { round_trip: None, servers, health: Health::Healthy };
-        Case { layout, load, length: Duration::from_millis(500) }
-    };
+    let case = |servers, load| Case::new(Layout::loopback(servers), load, Duration::from_millis(500));
     let free = [(1, 1), (1, 2), (1, 8), (1, 64), (3, 1), (3, 64)];
     let mut cases = Vec::from(free.map(|(servers, callers)| case(servers, Load::Free { callers })));
     cases.extend([2, 64].map(|processes| case(3, Load::Contended { processes, hold: Duration::ZERO })));
@@ -164,10 +211,55 @@ async fn loopback_cells(case: Case, network: &mut Network) -> Result<Vec<String>
     let rslock = |nodelay| Peer::Rslock { nodelay, max_backoff: DEFAULT_BACKOFF };
     let [ours, rslock @ ..] = case.rounds(network, 5, [Peer::Mutex, rslock(true), rslock(false)]).await?;
     let rslock = better(rslock, median_rate);
+    Ok(vec![rate_and_wait(&ours), rate_and_wait(&rslock), ratio(&ours, &rslock)])
+}
 
-    let ratio = median_rate(&ours) / median_rate(&rslock);
-    let cell = |turns| format!("{} ({}){}", short(median_rate(turns)), longest_wait(turns), failures(turns));
-    Ok(vec![cell(&ours), cell(&rslock), short(ratio)])
+fn process_cases() -> Vec<Case> {
+    let case = |callers| Case::new(Layout::loopback(1), Load::Shared { callers }, Duration::from_secs(1));
+    vec![case(2), case(10)]
+}
+
+async fn process_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
+    let [ours, others @ ..] =
+        case.rounds(network, 5, [Peer::Mutex, Peer::Rueidislock, Peer::Redislock]).await?;
+    let mut cells = vec![rate_and_wait(&ours)];
+    for other in others {
+        cells.extend([rate_and_wait(&other), ratio(&ours, &other)]);
+    }
+    Ok(cells)
+}
+
+fn persistence_cases() -> Vec<Case> {
+    let mut cases = Vec::new();
+    for (servers, callers) in [(1, 1), (1, 64), (3, 1), (3, 64)] {
+        // A shorter turn could miss the flush of `everysec`.
+        let case = Case::new(Layout::loopback(servers), Load::Free { callers }, Duration::from_secs(1));
+        cases.extend(Persistence::ALL.map(|persistence| Case { persistence, ..case }));
+    }
+    cases
+}
+
+/// Starts its own servers, so that no row inherits a log.
+async fn persistence_cells(case: Case) -> Result<Vec<String>> {
+    let mut flushes = time_flushes()?;
+    let mut cells = loopback_cells(case, &mut Network::start(case.persistence)?).await?;
+    flushes.extend(time_flushes()?);
+    cells.push(short(median(flushes) * 1e3));
+    Ok(cells)
+}
+
+fn redsync(layout: Layout, fail_fast: bool, max_backoff: u64) -> Peer {
+    // Between regions, the timeout must also cover a new connection. Otherwise, it is just enough for the distant server.
+    let timeout = if layout.round_trip == REGIONS { 200_000 } else { 50_000 };
+    Peer::Redsync { fail_fast, max_backoff, timeout }
+}
+
+fn rate_and_wait(turns: &[Turn]) -> String {
+    format!("{} ({}){}", short(median_rate(turns)), longest_wait(turns), failures(turns))
+}
+
+fn ratio(ours: &[Turn], other: &[Turn]) -> String {
+    short(median_rate(ours) / median_rate(other))
 }
 
 /// Chooses between two settings of one library.

@@ -1,4 +1,4 @@
-//! The process that uses a Rust library. `go/main.go` does the same with redsync.
+//! The process that uses a Rust library. `go/main.go` does the same with the Go libraries.
 //!
 //! It gets an [`Order`] as an argument, warms up, and prints an empty line. Then it reads a line with the time at which to
 //! stop, works, and prints its [`Call`]s. All data is JSON, and all times are in microseconds.
@@ -23,7 +23,9 @@ pub enum Peer {
     Mutex,
     Fenced,
     Rslock { nodelay: bool, max_backoff: u64 },
-    Redsync { fail_fast: bool, max_backoff: u64 },
+    Redsync { fail_fast: bool, max_backoff: u64, timeout: u64 },
+    Rueidislock,
+    Redislock,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -31,7 +33,7 @@ pub struct Order {
     pub peer: Peer,
     pub nodes: Vec<String>,
     pub callers: usize,
-    /// The lock that all processes want. Without it, each call has a new name.
+    /// The lock that all callers want. Without it, each call has a new name.
     pub shared_lock: Option<String>,
     /// How long the shared lock is held.
     pub hold: u64,
@@ -60,7 +62,9 @@ pub async fn perform(order: &Order) -> Result<()> {
         Peer::Rslock { nodelay, max_backoff } => {
             perform_with(rslock(&order.nodes, nodelay, Duration::from_micros(max_backoff))?, order).await
         }
-        Peer::Redsync { .. } => Err("redsync has its own program".into()),
+        Peer::Redsync { .. } | Peer::Rueidislock | Peer::Redislock => {
+            Err("the Go libraries have their own program".into())
+        }
     }
 }
 
