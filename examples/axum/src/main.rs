@@ -37,6 +37,10 @@ use crate::ledger::Ledger;
 /// If a charge hangs, its lock ends after this time. Without this limit, the lock would be renewed forever.
 const CHARGE_AT_MOST: Duration = Duration::from_secs(30);
 
+/// A charge is cancelled this long before its lock ends, so that a request in flight can finish before the next
+/// charge begins. At the end of `hold_at_most`, the default is only 5 ms.
+const MARGIN: Duration = Duration::from_secs(1);
+
 /// How long running requests can continue when the service stops. `DRAIN_MS` changes this. It should be a little shorter than the
 /// timeout of your supervisor.
 const DRAIN_AT_MOST: Duration = Duration::from_secs(20);
@@ -79,10 +83,8 @@ async fn serve() -> Result<(), Box<dyn Error>> {
 /// Does not wait for the nodes. If they are down, the service can still answer requests that need no lock. It answers all other requests
 /// with 503 until the nodes are back.
 fn connect() -> Result<Redlock, Box<dyn Error>> {
-    if !has_nodes() {
-        return Ok(MemoryNodes::new(5).redlock());
-    }
-    Ok(RedlockBuilder::from_env()?.connect_lazy()?)
+    let builder = if has_nodes() { RedlockBuilder::from_env()? } else { MemoryNodes::new(5).builder() };
+    Ok(builder.margin(MARGIN).connect_lazy()?)
 }
 
 fn has_nodes() -> bool {

@@ -183,6 +183,18 @@ fn charge_that_loses_its_lock_fails() {
     service.charge("alice", "amount=3&takes_ms=0").answer().assert_says(200, r#"{"user":"alice","total":3}"#);
 }
 
+/// The lock ends after 30 s. With the default margin, this charge would finish.
+#[test]
+fn hung_charge_is_cancelled_a_margin_before_its_lock_ends() {
+    let service = Service::on_memory();
+    let hung = service.charge("alice", "amount=5&takes_ms=29500");
+    hung.0.set_read_timeout(Some(Duration::from_secs(30) + PATIENCE)).expect("a timeout above zero");
+    hung.answer().assert_status(500);
+
+    service.charge_until_accepted("alice", "amount=3&takes_ms=0");
+    service.get("/users/alice").answer().assert_says(200, r#"{"user":"alice","total":3}"#);
+}
+
 /// The service process. It is killed when this value is dropped.
 struct Service {
     process: Child,
