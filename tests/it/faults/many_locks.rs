@@ -34,13 +34,25 @@ async fn a_thousand(redlock: &Redlock) -> Vec<Guard> {
     guards
 }
 
-async fn has_all_keys(server: &Server) {
-    until("every key", async || server.keys().await.len() == LOCKS).await;
+async fn has_all_keys(server: &Server, guards: &[Guard]) {
+    until("every key", async || {
+        // The key of a lost lock never returns, and a timeout would hide that cause.
+        assert_all_held(guards, "while the keys were restored");
+        server.keys().await.len() == LOCKS
+    })
+    .await;
 }
 
 fn assert_all_held(guards: &[Guard], when: &str) {
-    let lost = guards.iter().filter(|guard| !guard.is_valid()).count();
-    assert_eq!(lost, 0, "lost {when}");
+    let lost: Vec<&Guard> = guards.iter().filter(|guard| !guard.is_valid()).collect();
+    if let Some(first) = lost.first() {
+        panic!(
+            "{} lost {when}, the first as {:?}: {:#}",
+            lost.len(),
+            first.loss_cause(),
+            first.last_report()
+        );
+    }
 }
 
 /// As docs/operations.md recommends, the next node restarts only after the previous one can vote again.
@@ -57,7 +69,7 @@ async fn rolling_restart_loses_none_of_a_thousand_locks() {
         sleep(TTL + TTL / 4).await;
         assert_all_held(&guards, "while a node is gone");
         cluster.servers[node].restart_empty().await;
-        has_all_keys(&cluster.servers[node]).await;
+        has_all_keys(&cluster.servers[node], &guards).await;
         all_vote(&ours).await;
         all_vote(&theirs).await;
         assert_all_held(&guards, "while a node came back");
