@@ -7,13 +7,12 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, SystemTime};
 
 use redis::aio::MultiplexedConnection;
 
-use super::process::ServerEnvironment;
+use super::process::{ServerEnvironment, temporary_path};
 use super::{preload, promptly};
 
 /// The rate of the machine's own clock, in parts per million.
@@ -55,9 +54,7 @@ impl Clock {
             println!("a server's clock cannot be set here: {reason}");
             return None;
         }
-        static NUMBERS: AtomicU32 = AtomicU32::new(0);
-        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("redlock-quorum-clock-{}-{number}", std::process::id()));
+        let path = temporary_path();
         let file = File::create_new(&path).expect("a temporary file");
         let real = real_now();
         let line = Line { real, shown: real - real % 1_000_000, rate: 0 };

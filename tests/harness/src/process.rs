@@ -5,7 +5,6 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpSocket;
@@ -96,17 +95,19 @@ impl Drop for Process {
     }
 }
 
+/// An unused path. The name is random, because an interrupted run leaves its files, and process ids are reused.
+pub(super) fn temporary_path() -> PathBuf {
+    std::env::temp_dir().join(format!("redlock-quorum-{:x}", rand::random::<u64>()))
+}
+
 /// A new temporary directory. It is removed on drop.
 pub struct Directory(PathBuf);
 
 impl Directory {
     #[expect(clippy::new_without_default, reason = "it creates a directory")]
     pub fn new() -> Self {
-        static NUMBERS: AtomicU32 = AtomicU32::new(0);
-        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
-        let name = format!("redlock-quorum-{}-{number}", std::process::id());
-        let directory = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&directory).expect("a temporary directory");
+        let directory = temporary_path();
+        std::fs::create_dir(&directory).expect("a temporary directory");
         Directory(directory)
     }
 
