@@ -2,7 +2,7 @@
 name: redlock
 
 x-server: &server
-  image: redis:8.10 # never lower than what has run before; or valkey/valkey:9.1, before the first start
+  image: redis:8.12 # never lower than what has run before; or valkey/valkey:9.2, before the first start
   command: [sh, /etc/redlock/start]
   user: "999"
   working_dir: /data

@@ -60,7 +60,7 @@ items:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: redis
-              image: redis:8.10 # never lower than what has run before; or valkey/valkey:9.1, before the first start
+              image: redis:8.12 # never lower than what has run before; or valkey/valkey:9.2, before the first start
               # Less than half of the memory limit: while Redis rewrites its append-only file, a second process can need a copy of the data.
               command: [sh, /etc/redlock/start, --maxmemory, 100mb]
               workingDir: /data
