@@ -63,6 +63,11 @@ mod outages;
 mod payout;
 mod readiness;
 
+// Written for bf7b5a6.
+mod pool;
+mod relocation;
+mod spooler;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
