@@ -190,6 +190,10 @@ impl Node for ProcessNode {
         }
     }
 
+    fn sends_last_releases(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     fn scan(&self, prefix: &Key, limit: usize) -> ScanFuture {
         let shared = lock(&SHARED);
         let names = shared.store.names_after(shared.now(), prefix).take(limit.saturating_add(1));

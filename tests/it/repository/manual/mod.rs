@@ -50,6 +50,8 @@ fn blocks<'a>(page: &'a str, opening: &'a str) -> Vec<&'a str> {
 fn tested_programs_are_the_displayed_code() {
     let readme = include_str!("readme.rs").replace("test_server()", "\"redis://127.0.0.1\"");
     assert_eq!(blocks(&read("README.md"), "```rust,no_run\n"), [readme]);
+    // tests/healthy_use.rs runs this one.
+    assert_eq!(blocks(&read("README.md"), "```rust\n"), [include_str!("readme_election.rs")]);
     let tutorial = read("docs/tutorial.md");
     let code: Vec<_> = blocks(&tutorial, "```rust").into_iter().map(str::trim_start).collect();
     assert_eq!(code.join("\n"), include_str!("tutorial.rs"));
