@@ -91,6 +91,7 @@ impl LockRequest {
             Some(options) => {
                 let config = options.check(&client.config().nodes)?;
                 client.log_long_ttl(options.ttl, &config);
+                client.log_tight_renewal(&config);
                 Arc::new(config)
             }
             None => client.config().clone(),

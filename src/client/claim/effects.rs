@@ -67,7 +67,7 @@ impl ActiveClaim {
             Loss::Expired if self.config.renewal == Renewal::Never => {
                 "it was not extended in time, and renewal is off".to_owned()
             }
-            Loss::Expired if stall >= self.config.ttl.as_duration() / 4 => format!(
+            Loss::Expired if stall >= self.config.renewal_span() / 4 => format!(
                 "this process did not run for at least {stall:.1?}, so the renewal was late. The process was paused, or its tokio \
                  runtime was blocked or overloaded: move blocking work to run_blocking, or build the client with own_thread(true)"
             ),

@@ -1,0 +1,146 @@
+//! A margin gives the holder time to stop, and never costs a healthy lock.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use redlock_quorum::testing::MemoryNodes;
+use redlock_quorum::{AcquireError, AnyLock, Once, Redlock, RedlockBuilder, Renewal};
+use tokio::time::sleep;
+
+use crate::common::backend::{Backend, on_both};
+use crate::common::{acquired, connected, in_paused_time, ms, secs, seeds};
+
+on_both!(long_margin_keeps_each_kind_of_lock);
+
+fn each_kind(redlock: &Redlock) -> [AnyLock; 6] {
+    [
+        redlock.mutex("mutex").into(),
+        redlock.fenced_mutex("fenced").into(),
+        redlock.mutex_all(["first", "second"]).into(),
+        redlock.semaphore("semaphore", 1).into(),
+        redlock.rwlock("read").read().into(),
+        redlock.rwlock("write").write().into(),
+    ]
+}
+
+/// Works for `time` under each kind of lock, in a job, and as a leader.
+async fn assert_all_are_kept(redlock: &Redlock, time: Duration) {
+    let locks = join_all(each_kind(redlock).map(async |lock| {
+        let result = lock.clone().wait_forever().run(|_| sleep(time)).await;
+        assert!(result.is_ok(), "{lock:?}: {result:?}");
+    }));
+    let job = redlock.once("job").slot("1").no_overlap().wait().run(|_| sleep(time));
+    let leader = async {
+        match redlock.election("election").campaign().await {
+            // An election refuses a `node_timeout` that does not fit into its lease.
+            Err(AcquireError::Settings(error)) if error.to_string().contains("node_timeout") => {}
+            elected => {
+                elected.expect("no rival").run_until_lost(sleep(time)).await.expect("the leader stays")
+            }
+        }
+    };
+    let (_, job, ()) = tokio::join!(locks, job, leader);
+    assert_eq!(job.expect("the job keeps its lock"), Once::Ran(()));
+}
+
+async fn long_margin_keeps_each_kind_of_lock(backend: Backend) {
+    let nodes = backend.start(3).await;
+    let redlock = connected(nodes.builder().max_ttl(secs(20)).ttl(secs(20)).margin(secs(15))).await;
+    assert_all_are_kept(&redlock, secs(6)).await;
+}
+
+/// Accepted settings whose ttl, minus drift and margin, allows several round trips. Times are in milliseconds.
+#[derive(Debug)]
+struct Timing {
+    ttl: u64,
+    drift_percent: u32,
+    drift_constant: u64,
+    margin: u64,
+    /// What drift and margin leave of the ttl.
+    usable: u64,
+    round_trip: u64,
+    node_timeout: Option<u64>,
+    renewal: Renewal,
+}
+
+/// A number from `min` to `max`. The ends are much more likely than other values.
+fn between(random: &mut StdRng, min: u64, max: u64) -> u64 {
+    match random.random_range(0..4) {
+        0 => min,
+        1 => max,
+        _ => random.random_range(min..=max),
+    }
+}
+
+impl Timing {
+    fn random(random: &mut StdRng) -> Self {
+        let ttl = [100, 1_400, 10_000, 60_000][random.random_range(0..4)];
+        let usable = between(random, 20, ttl * 9 / 10);
+        let drift_percent = between(random, 0, (ttl - usable) * 100 / ttl);
+        let rest = ttl - usable - ttl * drift_percent / 100;
+        let margin = between(random, 0, rest);
+        let round_trip = between(random, 0, (usable / 8).min(2_000));
+        let node_timeout = random.random_bool(0.5).then(|| between(random, round_trip + 2, ttl));
+        let max_interval = usable.saturating_sub(node_timeout.unwrap_or((ttl / 4).min(200)));
+        let renewal = if max_interval >= usable / 10 && random.random_bool(0.5) {
+            Renewal::Every(ms(between(random, usable / 10, max_interval)))
+        } else {
+            Renewal::WhileHeld
+        };
+        Timing {
+            ttl,
+            drift_percent: drift_percent.try_into().expect("below 100"),
+            drift_constant: rest - margin,
+            margin,
+            usable,
+            round_trip,
+            node_timeout,
+            renewal,
+        }
+    }
+
+    fn apply(&self, mut builder: RedlockBuilder) -> RedlockBuilder {
+        if let Some(timeout) = self.node_timeout {
+            builder = builder.node_timeout(ms(timeout));
+        }
+        builder
+            .max_ttl(ms(self.ttl))
+            .ttl(ms(self.ttl))
+            .drift(self.drift_percent * 10_000, ms(self.drift_constant))
+            .margin(ms(self.margin))
+            .renewal(self.renewal)
+    }
+}
+
+/// Guarantee: Automatic renewal
+#[test]
+fn any_timing_with_room_for_round_trips_keeps_each_kind_of_lock() {
+    for seed in seeds(harness::size::sized(150, 1_500)) {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let timing = Timing::random(random);
+        let count = if random.random_bool(0.5) { 1 } else { 3 };
+        println!("seed {seed}, {count} nodes: {timing:?}");
+        in_paused_time(async {
+            let nodes = MemoryNodes::like_production(count, seed);
+            for node in 0..count {
+                nodes.delay(node, ms(timing.round_trip));
+            }
+            let redlock = connected(timing.apply(nodes.builder())).await;
+            harness::soon(secs(600), assert_all_are_kept(&redlock, ms(3 * timing.usable))).await;
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_renewal_with_a_long_margin_is_repeated_in_time() {
+    let nodes = MemoryNodes::new(1);
+    let redlock = connected(nodes.builder().margin(secs(9))).await;
+    let guard = acquired(redlock.mutex("a")).await;
+    nodes.stop(0);
+    sleep(ms(600)).await;
+    nodes.start(0);
+    sleep(secs(10)).await;
+    assert!(!guard.is_lost());
+}
