@@ -84,7 +84,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
 /// with 503 until the nodes are back.
 fn connect() -> Result<Redlock, Box<dyn Error>> {
     let builder = if has_nodes() { RedlockBuilder::from_env()? } else { MemoryNodes::new(5).builder() };
-    Ok(builder.margin(MARGIN).connect_lazy()?)
+    Ok(builder.connect_lazy()?)
 }
 
 fn has_nodes() -> bool {
@@ -136,7 +136,7 @@ async fn charge(
     Path(user): Path<String>,
     Query(charge): Query<Charge>,
 ) -> Result<Json<Account>, Refusal> {
-    let mutex = service.redlock.mutex(format!("users/{user}")).hold_at_most(CHARGE_AT_MOST);
+    let mutex = service.redlock.mutex(format!("users/{user}")).hold_at_most(CHARGE_AT_MOST).margin(MARGIN);
     // `run` would wait for the lock. It is better if the client tries again later.
     let task = tokio::spawn(mutex.try_run(|_lock| async move {
         let total = service.charge(&user, &charge).await;

@@ -1,13 +1,14 @@
 //! A margin gives the holder time to stop, and never costs a healthy lock.
 
+use std::future::pending;
 use std::time::Duration;
 
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, AnyLock, Once, Redlock, RedlockBuilder, Renewal};
-use tokio::time::sleep;
+use redlock_quorum::{AcquireError, AnyLock, Once, Redlock, RedlockBuilder, Renewal, RunError};
+use tokio::time::{Instant, sleep};
 
 use crate::common::backend::{Backend, on_both};
 use crate::common::{acquired, connected, in_paused_time, ms, secs, seeds};
@@ -143,4 +144,34 @@ async fn failed_renewal_with_a_long_margin_is_repeated_in_time() {
     nodes.start(0);
     sleep(secs(10)).await;
     assert!(!guard.is_lost());
+}
+
+#[tokio::test(start_paused = true)]
+async fn margin_of_a_lock_or_job_replaces_that_of_the_client() {
+    async fn time_until_lost<T>(run: impl Future<Output = Result<T, RunError>>) -> Duration {
+        let start = Instant::now();
+        assert!(matches!(run.await, Err(RunError::Lost)));
+        start.elapsed()
+    }
+    let redlock = connected(MemoryNodes::new(3).builder().margin(secs(1))).await;
+    let hang = |_| pending::<()>();
+    for lock in each_kind(&redlock) {
+        assert_eq!(time_until_lost(lock.hold_at_most(secs(30)).margin(secs(8)).run(hang)).await, secs(22));
+    }
+    for job in [redlock.once("a"), redlock.once("b").no_overlap()] {
+        let job = job.slot("1").hold_at_most(secs(30)).margin(secs(8));
+        assert_eq!(time_until_lost(job.run(hang)).await, secs(22));
+    }
+    assert_eq!(time_until_lost(redlock.mutex("other").hold_at_most(secs(30)).run(hang)).await, secs(29));
+}
+
+#[cfg(feature = "blocking")]
+#[test]
+fn margin_above_the_ttl_of_a_blocking_lock_or_job_is_refused() {
+    let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("valid settings");
+    let of_lock = redlock.mutex("a").margin(secs(11)).run(|_| ()).expect_err("refused");
+    let of_job = redlock.once("a").slot("1").margin(secs(11)).run(|_| ()).expect_err("refused");
+    for error in [of_lock, of_job] {
+        assert_eq!(error.to_string(), "ttl is 10s, but must be longer than drift plus margin (11.102s)");
+    }
 }

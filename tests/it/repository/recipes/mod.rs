@@ -13,6 +13,7 @@ fn tested_recipes_are_the_displayed_code() {
         include_str!("lead.rs"),
         include_str!("shard.rs"),
         include_str!("long_ttl.rs"),
+        include_str!("limit.rs"),
         include_str!("quick.rs"),
         include_str!("claim.rs"),
         include_str!("fenced_redis.rs"),
@@ -258,6 +259,25 @@ mod sharding {
             let _guard = mutex(&clients, name).acquire().await.expect("free");
             assert_eq!(groups[hash % 7].keys(0), [format!("redlock:{name}")]);
         }
+    }
+}
+
+mod limit {
+    use redlock_quorum::RunError;
+    use redlock_quorum::testing::MemoryNodes;
+    use tokio::time::Instant;
+
+    include!("limit.rs");
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_work_stops_a_second_before_the_next_holder() {
+        let nodes = MemoryNodes::new(3);
+        let start = Instant::now();
+        let result = report_lock(&nodes.redlock()).run(|_| std::future::pending::<()>()).await;
+        assert!(matches!(result, Err(RunError::Lost)), "{result:?}");
+        assert_eq!(start.elapsed(), Duration::from_secs(29));
+        let _next = report_lock(&nodes.redlock()).acquire().await.expect("free after the limit");
+        assert_eq!(start.elapsed().as_secs(), 30);
     }
 }
 
