@@ -1,6 +1,9 @@
-//! Recipes of docs/recipes.md, each under the fault that it is for. The other files in this folder are the displayed code.
+//! Recipes of docs/recipes.md, each under the fault that it is for. Except for `elections.rs`, the other
+//! files in this folder are the displayed code.
 //!
 //! The fencing recipe for SQL needs a database, so its test is in `examples/fenced_store`.
+
+mod elections;
 
 #[test]
 fn tested_recipes_are_the_displayed_code() {
@@ -11,6 +14,8 @@ fn tested_recipes_are_the_displayed_code() {
         include_str!("export.rs"),
         include_str!("import.rs"),
         include_str!("lead.rs"),
+        include_str!("tick.rs"),
+        include_str!("replace.rs"),
         include_str!("shard.rs"),
         include_str!("long_ttl.rs"),
         include_str!("limit.rs"),
