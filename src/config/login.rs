@@ -1,7 +1,7 @@
 //! Logins that can change while a client runs: tokens that expire, and passwords in files.
 //!
 //! One attempt to connect opens several connections if the node has Sentinels or is in a cluster. It asks for the login once, and
-//! [pins](LoginSource::pinned_until) it for all of them.
+//! [pins](LoginSource::pinned) it for all of them.
 
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
-use futures::future::BoxFuture;
-use tokio::time::{Instant as Timer, timeout_at};
+use futures::future::{BoxFuture, Either, select};
+use tokio::time::{Instant as Timer, sleep_until, timeout, timeout_at};
 
 use crate::protocol::text::{SettingsError, printable};
 use crate::system::calls::{on_thread, read_file};
@@ -19,11 +20,20 @@ use crate::system::calls::{on_thread, read_file};
 /// The limit in bytes for a user name, a password and a password file. The tokens of cloud services have a few kilobytes.
 const MAX_LOGIN: usize = 64 * 1024;
 
+/// The first request to an identity service can be slow, for example because it must look up a name.
+const MAX_WAIT: Duration = Duration::from_secs(15);
+
+/// A call that takes longer may hang, and a holder must reconnect soon to notice an empty restart.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Enough for the connections of an ordinary attempt. Later ones ask again, because the login may have changed.
+const PINNED_FOR: Duration = Duration::from_secs(1);
+
 /// Where to ask for the login at each connect.
 #[derive(Clone)]
 pub(crate) struct LoginSource {
     origin: Origin,
-    /// The answer for the current attempt to connect, and the end of this attempt.
+    /// The answer for the current attempt to connect, and until when it is repeated.
     pinned: Option<(Login, Timer)>,
 }
 
@@ -74,15 +84,47 @@ impl LoginSource {
         Ok(())
     }
 
-    /// Asks for the login, and returns a source that repeats the answer until the deadline.
-    pub(crate) async fn pinned_until(&self, deadline: Timer) -> Result<Self, String> {
-        let login = timeout_at(deadline, self.ask()).await;
-        let login = login.map_err(|_| format!("timed out while waiting for {}", self.name()))??;
-        Ok(LoginSource { origin: self.origin.clone(), pinned: Some((login, deadline)) })
+    /// Asks for the login, and returns a source that repeats the answer for one attempt to connect.
+    pub(crate) async fn pinned(&self, connect_timeout: Option<Duration>) -> Result<Self, String> {
+        let login = self.current(connect_timeout).await?;
+        let until = Timer::now() + connect_timeout.unwrap_or(PINNED_FOR);
+        Ok(LoginSource { origin: self.origin.clone(), pinned: Some((login, until)) })
     }
 
-    /// Returns the login that is valid now. An error is ready to be shown.
-    pub(crate) async fn ask(&self) -> Result<Login, String> {
+    /// Returns the login that is valid now. `connect_timeout` is `None` unless the user has set it. An error is
+    /// ready to be shown.
+    pub(crate) async fn current(&self, connect_timeout: Option<Duration>) -> Result<Login, String> {
+        let answer = match connect_timeout {
+            Some(limit) => timeout(limit, self.ask()).await,
+            None => timeout(MAX_WAIT, self.ask_with_retries()).await,
+        };
+        answer.map_err(|_| self.explain_timeout(connect_timeout))?
+    }
+
+    /// A slow call looks like one that hangs. So the first call continues, and one retry at a time runs beside it.
+    async fn ask_with_retries(&self) -> Result<Login, String> {
+        let mut first = pin!(self.ask());
+        if let Ok(answer) = timeout(RETRY_AFTER, &mut first).await {
+            return answer;
+        }
+        loop {
+            let next_retry = Timer::now() + RETRY_AFTER;
+            let retry = pin!(async {
+                if let Ok(Ok(login)) = timeout_at(next_retry, self.ask()).await {
+                    return Some(login);
+                }
+                sleep_until(next_retry).await;
+                None
+            });
+            match select(&mut first, retry).await {
+                Either::Left((Ok(login), _)) | Either::Right((Some(login), _)) => return Ok(login),
+                Either::Left((Err(error), retry)) => return retry.await.ok_or(error),
+                Either::Right((None, _)) => {}
+            }
+        }
+    }
+
+    async fn ask(&self) -> Result<Login, String> {
         match (&self.pinned, &self.origin) {
             (Some((login, until)), _) if Timer::now() < *until => Ok(login.clone()),
             (_, Origin::Callback(ask)) => call(&*ask.0).await,
@@ -90,6 +132,18 @@ impl LoginSource {
                 Ok(password) => Ok(Login { username: None, password }),
                 Err(error) => Err(format!("{} cannot be read: {error}", self.name())),
             },
+        }
+    }
+
+    fn explain_timeout(&self, connect_timeout: Option<Duration>) -> String {
+        let remedy = match self.origin {
+            Origin::Callback(_) => "let it return a cached token",
+            Origin::File { .. } => "check its file system",
+        };
+        let what = format!("timed out while waiting for {}", self.name());
+        match connect_timeout {
+            Some(limit) => format!("{what}: {remedy}, or use a longer connect_timeout than {limit:?}"),
+            None => format!("{what}, after {MAX_WAIT:?}: {remedy}"),
         }
     }
 
@@ -153,23 +207,79 @@ pub(crate) fn check_length(setting: &'static str, text: &str) -> Result<(), Sett
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
-    use std::time::Duration;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::time::sleep;
 
     use super::*;
 
+    /// After how many milliseconds a call ends, and its password or error.
+    type Outcome = (u64, Result<&'static str, &'static str>);
+
+    const HANGS: Outcome = (3_600_000, Err("too late"));
+
+    /// Returns a source whose calls have these outcomes, and then hang, and the number of its calls.
+    fn source_with(outcomes: &[Outcome]) -> (LoginSource, Arc<AtomicUsize>) {
+        let outcomes = outcomes.to_vec();
+        let calls = Arc::new(AtomicUsize::new(0));
+        let counter = calls.clone();
+        let source = LoginSource::callback(move || {
+            let (millis, result) = *outcomes.get(counter.fetch_add(1, Ordering::Relaxed)).unwrap_or(&HANGS);
+            async move {
+                sleep(Duration::from_millis(millis)).await;
+                result.map(|password| (String::new(), password.to_owned()))
+            }
+        });
+        (source, calls)
+    }
+
+    /// Describes the result, when it came, and how many calls it took.
+    async fn result_of(outcomes: &[Outcome], connect_timeout: Option<Duration>) -> String {
+        let (source, calls) = source_with(outcomes);
+        let start = Timer::now();
+        let result = source.current(connect_timeout).await.map_or_else(|error| error, |login| login.password);
+        format!("{result} at {:?}, calls: {calls:?}", start.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_call_continues_beside_its_retries() {
+        assert_eq!(result_of(&[(999, Ok("a"))], None).await, "a at 999ms, calls: 1");
+        assert_eq!(result_of(&[(14_900, Ok("a"))], None).await, "a at 14.9s, calls: 15");
+        assert_eq!(result_of(&[(1_500, Ok("a")), (0, Err("busy"))], None).await, "a at 1.5s, calls: 2");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_call_is_retried_each_second() {
+        assert_eq!(result_of(&[HANGS, (0, Ok("b"))], None).await, "b at 1s, calls: 2");
+        assert_eq!(
+            result_of(&[HANGS, HANGS, (0, Err("busy")), (0, Ok("d"))], None).await,
+            "d at 3s, calls: 4"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn error_of_the_first_call_waits_only_for_the_running_retry() {
+        assert_eq!(result_of(&[(5, Err("sealed"))], None).await, "sealed at 5ms, calls: 1");
+        assert_eq!(result_of(&[(1_200, Err("sealed"))], None).await, "sealed at 2s, calls: 2");
+        assert_eq!(result_of(&[(1_200, Err("sealed")), (500, Ok("b"))], None).await, "b at 1.5s, calls: 2");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_ends_after_15_seconds_or_the_connect_timeout() {
+        let default = result_of(&[], None).await;
+        assert!(default.contains("callback, after 15s: let it return a cached token at 15s"), "{default}");
+        let limited = result_of(&[], Some(Duration::from_secs(20))).await;
+        assert!(limited.ends_with("a longer connect_timeout than 20s at 20s, calls: 1"), "{limited}");
+    }
+
     /// Connections to Sentinels and cluster members are replaced long after the attempt, when its token may have expired.
     #[tokio::test(start_paused = true)]
-    async fn pinned_login_is_repeated_only_until_the_deadline() {
-        let calls = AtomicU32::new(0);
-        let source = LoginSource::callback(move || {
-            let token = calls.fetch_add(1, Ordering::Relaxed).to_string();
-            async { Ok::<_, String>((String::new(), token)) }
-        });
-        let deadline = Timer::now() + Duration::from_secs(1);
-        let pinned = source.pinned_until(deadline).await.expect("a login");
-        assert_eq!(pinned.ask().await.expect("a login").password, "0");
-        tokio::time::sleep_until(deadline).await;
-        assert_eq!(pinned.ask().await.expect("a login").password, "1");
+    async fn pinned_login_is_repeated_for_a_second_after_the_answer() {
+        let (source, _) = source_with(&[(1_500, Ok("old")), HANGS, (0, Ok("new"))]);
+        let pinned = source.pinned(None).await.expect("a login");
+        sleep(Duration::from_millis(999)).await;
+        assert_eq!(pinned.current(None).await.expect("a login").password, "old");
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(pinned.current(None).await.expect("a login").password, "new");
     }
 }

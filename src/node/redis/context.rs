@@ -22,6 +22,8 @@ pub(super) struct NodeContext {
     pub(super) timeouts: Timeouts,
     pub(super) notifications: Notifications,
     pub(super) watched: Watched,
+    /// Locked while an attempt to connect or a probe waits for its login.
+    pub(super) awaits_login: tokio::sync::Mutex<()>,
     pub(super) all: Arc<AllNodes>,
 }
 
@@ -54,6 +56,18 @@ impl NodeContext {
     /// earlier when the last node is connected.
     pub(super) fn votes_from(&self) -> Instant {
         self.all.voters.borrow().votes_from(self.index)
+    }
+
+    /// Returns whether to start another attempt or probe beside a slow one, whose connection may be half open.
+    /// Only a holder must find that out soon. A slow login has its own retries, which more attempts would multiply.
+    pub(super) fn needs_parallel_attempt(&self) -> bool {
+        self.notifications.holds_locks() && self.awaits_login.try_lock().is_ok()
+    }
+
+    /// Awaits `login`. Meanwhile, no [parallel attempt](Self::needs_parallel_attempt) starts.
+    pub(super) async fn wait_for_login<T>(&self, login: impl Future<Output = T>) -> T {
+        let _waiting = self.awaits_login.lock().await;
+        login.await
     }
 
     pub(super) fn is_only_node(&self) -> bool {

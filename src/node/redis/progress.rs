@@ -30,18 +30,23 @@ impl Step {
     }
 }
 
-/// The step that began last. Clones share it.
+/// The step that began last, in words. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Progress(Arc<Mutex<Option<Step>>>);
+pub(crate) struct Progress(Arc<Mutex<Option<&'static str>>>);
 
 impl Progress {
     pub(super) fn set(&self, step: Step) {
-        *lock(&self.0) = Some(step);
+        *lock(&self.0) = Some(step.in_words());
+    }
+
+    /// This is no [`Step`], because the source of the login has its own timeouts.
+    pub(super) fn set_awaits_login(&self) {
+        *lock(&self.0) = Some("waiting for the credentials callback or the password file");
     }
 
     pub(super) fn in_words(&self) -> String {
         match *lock(&self.0) {
-            Some(step) => format!("still connecting ({})", step.in_words()),
+            Some(step) => format!("still connecting ({step})"),
             None => "still connecting".to_owned(),
         }
     }

@@ -2,12 +2,15 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
+use harness::proxy::Proxy;
 use harness::sentinels::{MASTER, Sentinel};
-use harness::{Cluster, PROMPT, Server, over, promptly, until};
+use harness::{Cluster, LONG_TTL, PROMPT, Server, over, promptly, until};
 use redlock_quorum::{NodeConfig, Redlock, RedlockBuilder};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use crate::common::{acquired, released};
@@ -59,6 +62,96 @@ async fn callback_that_hangs_is_named() {
     let node = NodeConfig::new(server.address()).credentials(pending::<Result<_, String>>);
     let error = refusal(over([node]).connect_timeout(Duration::from_millis(50))).await;
     assert!(error.contains("timed out while waiting for the credentials callback"), "{error}");
+    assert!(error.contains("a longer connect_timeout than 50ms"), "{error}");
+
+    let node = NodeConfig::new(server.address()).credentials(pending::<Result<_, String>>);
+    let redlock = over([node]).connect_lazy().expect("valid settings");
+    let error = promptly(redlock.mutex("job").try_acquire()).await.expect_err("no login").to_string();
+    assert!(error.contains("waiting for the credentials callback"), "{error}");
+}
+
+fn with_slow_callback(address: String) -> NodeConfig {
+    NodeConfig::new(address).credentials(|| async {
+        sleep(Duration::from_millis(1_500)).await;
+        login("secret")
+    })
+}
+
+#[tokio::test]
+async fn slow_callback_connects_and_reconnects() {
+    let (server, member, master) =
+        tokio::join!(Server::start(), only_master("CLUSTER", &[]), Server::start());
+    let sentinel = Sentinel::start(&master, 1, PROMPT, |_, _| Vec::new()).await;
+    let watched = format!("redis+sentinel://{}/{MASTER}?sentinel_password=guard", sentinel.address());
+    until("the Sentinel has run for 2 s", async || over([&*watched]).connect().await.is_ok()).await;
+    let cluster = format!("redis+cluster://{}", member.address());
+    let deployments = [(server.address(), &server), (cluster, &member), (watched, &master)];
+    join_all(deployments.map(async |(address, server)| {
+        survives_a_reconnect(&gets_a_lock(over([with_slow_callback(address)])).await, server).await;
+    }))
+    .await;
+}
+
+/// The probe needs a login, too. Without it, the silent connection would be closed only after the loss of the lock.
+#[tokio::test]
+async fn holder_with_a_slow_callback_replaces_a_half_open_connection() {
+    let server = Server::start().await;
+    let proxy = Proxy::before(server.port()).await;
+    let redlock = gets_a_lock(over([with_slow_callback(proxy.address())])).await;
+    let ttl = Duration::from_secs(10);
+    let guard = acquired(redlock.mutex("job").ttl(ttl)).await;
+    proxy.lose_bytes_of_open_connections();
+    until("an extension", async || guard.is_lost() || guard.extend(ttl).await.is_ok()).await;
+    assert!(!guard.is_lost());
+}
+
+#[tokio::test]
+async fn callback_that_hangs_once_does_not_fail_the_first_attempt() {
+    let server = Server::start().await;
+    let calls = AtomicU32::new(0);
+    let node = NodeConfig::new(server.address()).credentials(move || {
+        let hangs = calls.fetch_add(1, Ordering::Relaxed) == 0;
+        async move { if hangs { pending().await } else { login("secret") } }
+    });
+    gets_a_lock(over([node])).await;
+}
+
+/// A holder starts an attempt or a probe each second. If each had its own retries, they would flood the identity service.
+#[tokio::test]
+async fn holder_runs_at_most_two_calls_of_a_hanging_callback() {
+    let faults: [fn(&Proxy); 2] = [Proxy::reset, Proxy::lose_bytes_of_open_connections];
+    join_all(faults.map(async |fault| {
+        let server = Server::start().await;
+        let proxy = Proxy::before(server.port()).await;
+        let hangs = Arc::new(AtomicBool::new(false));
+        let (sender, mut hanging_calls) = mpsc::unbounded_channel();
+        let must_hang = hangs.clone();
+        let node = NodeConfig::new(proxy.address()).credentials(move || {
+            let (call, end) = oneshot::channel::<()>();
+            if must_hang.load(Ordering::Relaxed) {
+                let _ = sender.send(call);
+            }
+            async {
+                let _ = end.await;
+                login("secret")
+            }
+        });
+        let guard = acquired(gets_a_lock(over([node])).await.mutex("job")).await;
+        // For one second, a probe would reuse the login of the connection.
+        sleep(Duration::from_secs(1)).await;
+        hangs.store(true, Ordering::Relaxed);
+        fault(&proxy);
+        guard.extend(LONG_TTL).await.expect_err("no connection works");
+        let mut calls = Vec::new();
+        for _ in 0..5 {
+            calls.push(promptly(hanging_calls.recv()).await.expect("the client exists"));
+        }
+        assert!(!calls[0].is_closed(), "the oldest call was cancelled");
+        assert!(calls[1..4].iter().all(oneshot::Sender::is_closed), "several retries run at once");
+        hangs.store(false, Ordering::Relaxed);
+        until("an extension", async || guard.extend(LONG_TTL).await.is_ok()).await;
+    }))
+    .await;
 }
 
 #[tokio::test]

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo};
-use tokio::time::Instant as Timer;
 
 use super::lookup::{Address, ClusterPart, Lookup};
 use crate::config::login::{Login, LoginSource};
@@ -88,11 +87,14 @@ impl Target {
         }
     }
 
-    /// Asks for the logins of this node, and returns the same settings for one attempt to connect. Until the deadline, all connections
+    /// Asks for the logins of this node, and returns the same settings for one attempt to connect. Its connections
     /// use these logins. Later ones, such as a reconnect to a Sentinel, ask again.
-    pub(crate) async fn for_attempt(&self, deadline: Timer) -> Result<Target, String> {
+    pub(crate) async fn for_attempt(&self, connect_timeout: Option<Duration>) -> Result<Target, String> {
         let pin = async |source: &Option<LoginSource>| match source {
-            Some(source) => source.pinned_until(deadline).await.map(Some),
+            Some(source) => {
+                self.progress.set_awaits_login();
+                source.pinned(connect_timeout).await.map(Some)
+            }
             None => Ok(None),
         };
         let mut node = Target { login: pin(&self.login).await?, ..self.clone() };
@@ -107,9 +109,12 @@ impl Target {
     }
 
     /// Returns the same settings with the login that is valid now.
-    pub(crate) async fn with_current_login(&self, timeout: Duration) -> Result<Cow<'_, Target>, String> {
+    pub(crate) async fn with_current_login(
+        &self,
+        connect_timeout: Option<Duration>,
+    ) -> Result<Cow<'_, Target>, String> {
         let Some(source) = &self.login else { return Ok(Cow::Borrowed(self)) };
-        let Login { username, password } = source.pinned_until(Timer::now() + timeout).await?.ask().await?;
+        let Login { username, password } = source.current(connect_timeout).await?;
         let mut login = self.info.redis_settings().clone().set_password(password);
         if let Some(username) = username {
             login = login.set_username(username);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use redis::{Pipeline, Value as Wire};
-use tokio::time::{Instant as Timer, sleep};
+use tokio::time::sleep;
 
 use super::cluster::{SlotMap, moved_to};
 use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
@@ -301,7 +301,7 @@ impl DirectoryServer {
             return Ok(answer);
         }
         // The connection may have been lost, so try another one before the next pause.
-        let target = self.target.for_attempt(Timer::now() + timeouts.connect).await?;
+        let target = self.target.for_attempt(timeouts.hard_limit()).await?;
         // The other half of an attempt is for the connection to the master.
         let timeouts = timeouts.within(timeouts.max_attempt() / 2);
         let connected = async {

@@ -26,7 +26,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant as Timer, timeout, timeout_at};
+use tokio::time::{timeout, timeout_at};
 
 use super::directory::{CONFIRMED_FOR, Group, SETTLED};
 use super::votes::{self, Disagreement};
@@ -119,7 +119,7 @@ pub(crate) struct Established {
 pub(crate) async fn establish(context: &NodeContext) -> Result<Established, String> {
     let notifications = &context.notifications;
     let timeouts = context.timeouts.within(context.timeouts.max_attempt());
-    let node = &context.target.for_attempt(Timer::now() + timeouts.connect).await?;
+    let node = &context.wait_for_login(context.target.for_attempt(timeouts.hard_limit())).await?;
     let Some(directory) = node.directory() else {
         let mut link = link_to(node, timeouts, notifications).await?;
         if link.info.mode.as_deref() == Some("cluster") {

@@ -49,6 +49,7 @@ pub(super) async fn open(
         }
         #[cfg(unix)]
         ConnectionAddr::Unix(path) => {
+            progress.set(Step::Login);
             let stream = timeouts.step(Step::Login, tokio::net::UnixStream::connect(path)).await??;
             Ok((Connection::over(stream), None))
         }

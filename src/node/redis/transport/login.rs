@@ -7,6 +7,7 @@ use super::dial::{Route, open};
 use super::questions::{HandshakeError, receive};
 use crate::node::redis::address::target::Target;
 use crate::node::redis::codec::errors::is_unknown_command;
+use crate::node::redis::context::NodeContext;
 use crate::node::redis::progress::Step;
 use crate::node::redis::timeouts::Timeouts;
 
@@ -17,15 +18,17 @@ const CLOSED: &str = "closed the connection in the handshake: check that the ser
 
 /// Connects to a Sentinel or a member of a cluster, and logs in. The connection may use RESP2.
 pub(crate) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Connection, HandshakeError> {
-    let target = &*target.with_current_login(timeouts.connect).await.map_err(HandshakeError::Because)?;
+    let target = &*target.with_current_login(timeouts.hard_limit()).await.map_err(HandshakeError::Because)?;
     Ok(negotiate(target, timeouts, |_| Pipeline::new()).await?.connection)
 }
 
 /// Returns whether the server replies to a script on a new connection, even with an error.
 ///
 /// `CLIENT PAUSE WRITE` answers the login, but holds back scripts. A forbidden command is refused at once, so this sends both forms.
-pub(crate) async fn probe(target: &Target, timeouts: Timeouts) -> bool {
-    let Ok(target) = target.with_current_login(timeouts.connect).await else { return false };
+pub(crate) async fn probe(node: &NodeContext, server: &Target) -> bool {
+    let timeouts = node.timeouts;
+    let login = node.wait_for_login(server.with_current_login(timeouts.hard_limit()));
+    let Ok(target) = login.await else { return false };
     let mut scripts = Pipeline::new();
     scripts.cmd("EVAL").arg("").arg(0);
     scripts.cmd("EVALSHA").arg(redis::Script::new("").get_hash()).arg(0);
