@@ -23,7 +23,7 @@ use tokio::time::{Instant as Timer, sleep, sleep_until};
 use super::context::{Activity, NodeContext};
 use super::mailbox::{Abandoned, Mailbox};
 use super::pipeline::{CommandPipeline, CommandRequest, NodeRequest, Processed, ReplyReader, Sent};
-use super::silence::wait_until_dead;
+use super::silence::{Silence, wait_until_dead};
 use super::state::ConnectionState;
 use super::transport::connection::BadReply;
 use super::transport::link::Link;
@@ -43,7 +43,7 @@ pub(super) enum Ending {
     /// The peer or the network has ended it.
     Lost,
     /// The server did not reply.
-    Silent,
+    Silent(Silence),
     /// The client must not use it any more.
     Unusable(&'static str),
 }
@@ -52,7 +52,7 @@ impl Ending {
     pub(super) fn in_words(self) -> &'static str {
         match self {
             Ending::Lost => "connection lost",
-            Ending::Silent => "no reply, so the connection was closed",
+            Ending::Silent(_) => "no reply, so the connection was closed",
             Ending::Unusable(reason) => reason,
         }
     }
@@ -146,6 +146,9 @@ impl Dispatcher {
 
     /// Closes the connection, and reports that its commands will not be answered.
     pub(super) fn end_connection(&mut self, ending: Ending) {
+        if let Ending::Silent(_) = ending {
+            self.give_up_connection();
+        }
         let pipeline = *self.pipeline.take().expect("the task is connected");
         self.fail_sent(pipeline.sent);
         let unknown = Unknown::NotConnected(Some(ending.in_words().into()));
@@ -177,7 +180,7 @@ impl Dispatcher {
         let mut silence_timer = pin!(sleep(longest_silence));
         let mut retry_at = None;
         // Since when the server is silent, and the end of the wait for it.
-        let mut suspicion: Option<(Timer, BoxFuture<'_, ()>)> = None;
+        let mut suspicion: Option<(Timer, BoxFuture<'_, Silence>)> = None;
         loop {
             let pipeline = self.pipeline.as_mut().expect("the task is connected");
             pipeline.write();
@@ -212,9 +215,8 @@ impl Dispatcher {
                         suspicion = Some((since, Box::pin(dead)));
                     }
                 }
-                Some(()) = OptionFuture::from(suspicion.as_mut().map(|(_, dead)| dead)) => {
-                    self.give_up_connection();
-                    return Ok(Ending::Silent);
+                Some(silence) = OptionFuture::from(suspicion.as_mut().map(|(_, dead)| dead)) => {
+                    return Ok(Ending::Silent(silence));
                 }
                 () = wait_until(retry_at) => {
                     retry_at = None;

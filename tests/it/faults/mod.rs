@@ -4,6 +4,7 @@ mod clocks;
 mod closed_connections;
 mod data_loss;
 mod error_replies;
+mod forgotten_connections;
 mod holder_process;
 mod lost_keys;
 mod many_locks;

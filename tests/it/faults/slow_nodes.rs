@@ -264,11 +264,11 @@ async fn half_open_connection_to_the_only_server_is_replaced_in_time() {
 async fn late_set_on_a_replaced_connection_is_rolled_back() {
     let behind = Behind::start(1).await;
     let (redlock, server) = (behind.redlock().await, &behind.cluster.servers[0]);
-    let sets = server.calls("set").await;
     behind.proxies[0].strand();
-    promptly(redlock.mutex("late").try_acquire()).await.expect_err("no reply");
-    // The release on the new connection is now done, and has found no key.
-    until("the new connection", async || redlock.mutex("late").inspect().await.is_ok()).await;
+    let guard = promptly(redlock.mutex("late").acquire()).await.expect("free, on a new connection");
+    guard.release().await.expect("the lock was held");
+    // The roll-back of the first attempt on the new connection is now done, and has found no key.
+    let sets = server.calls("set").await;
     behind.proxies[0].deliver_stranded();
     until("the late SET", async || server.calls("set").await > sets).await;
     // Less than the ttl, after which the key would expire.
