@@ -12,6 +12,8 @@ mod promotion;
 mod reconfigure;
 mod sentinel;
 mod shipped;
+#[cfg(target_os = "linux")]
+mod socket_options;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
 mod wrong_addresses;

@@ -74,7 +74,8 @@ async fn connect(
     loop {
         tries.extend(addresses.next().map(async |address| {
             let stream = timeouts.step(Step::Tcp, TcpStream::connect(address)).await??;
-            tune(&stream, timeouts)?;
+            check_peer(&stream)?;
+            tune(&stream, timeouts);
             Ok((stream, Route { address, found_at }))
         }));
         match timeout(head_start, tries.next()).await {
@@ -107,26 +108,31 @@ async fn secure(_: &Target, stream: TcpStream, _: Timeouts) -> Result<Connection
     Ok(Connection::over(stream))
 }
 
-/// Disables delays for small commands, and lets the kernel detect a lost peer, too.
-fn tune(stream: &TcpStream, timeouts: Timeouts) -> std::io::Result<()> {
-    // A socket that connects to an unused local port can get this port itself. Then it is connected to itself.
+/// A socket that connects to an unused local port can get this port itself. Then it is connected to itself.
+fn check_peer(stream: &TcpStream) -> std::io::Result<()> {
     if stream.local_addr()? == stream.peer_addr()? {
         return Err(std::io::Error::other("connected to itself: no server uses this port"));
     }
-    stream.set_nodelay(true)?;
+    Ok(())
+}
+
+/// Disables delays for small commands, and lets the kernel detect a lost peer, too.
+///
+/// Systems such as Wine and WSL 1 refuse some of these options. The client works without them: see `silence.rs`.
+fn tune(stream: &TcpStream, timeouts: Timeouts) {
+    let _ = stream.set_nodelay(true);
     let socket = SockRef::from(stream);
     let idle = Duration::from_secs(10);
-    socket.set_tcp_keepalive(
+    let _ = socket.set_tcp_keepalive(
         &TcpKeepalive::new().with_time(idle).with_interval(Duration::from_secs(3)).with_retries(3),
-    )?;
+    );
     #[cfg(any(target_os = "linux", target_os = "android"))]
     {
         // Linux refuses a longer timeout.
         const LONGEST: Duration = Duration::from_millis(i32::MAX as u64);
         let patience = timeouts.connect.max(timeouts.longest_silence());
-        socket.set_tcp_user_timeout(Some(patience.min(LONGEST)))?;
+        let _ = socket.set_tcp_user_timeout(Some(patience.min(LONGEST)));
     }
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
     let _ = timeouts;
-    Ok(())
 }
