@@ -55,6 +55,9 @@ impl<'a> DirectoryUrl<'a> {
         }
         let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (login, place) = place.split_at(place.rfind('@').map_or(0, |end| end + 1));
+        if login.contains('/') {
+            return Err(SLASH_IN_LOGIN);
+        }
         let (hosts, path) = place.split_once('/').unwrap_or((place, ""));
         Ok(Some(DirectoryUrl { kind, scheme, login, hosts, path, query }))
     }
@@ -88,6 +91,23 @@ pub(crate) const LOGIN_IS_CUT: &str = "without @ after ? or #: in a password, wr
 /// Returns `true` if an unescaped `?` or `#` in the password may have ended the login too early.
 pub(crate) fn is_login_cut(url: &str) -> bool {
     url.find(['?', '#']).is_some_and(|place| url[place..].contains('@'))
+}
+
+pub(crate) const SLASH_IN_LOGIN: &str = "without / before the @: in a password, write / as %2F";
+
+/// Returns `true` if an unescaped `/` in the password, as Base64 has them, has ended the login too early.
+pub(crate) fn has_slash_in_password(url: &str) -> bool {
+    let Some((scheme, rest)) = url.split_once("://") else { return false };
+    let password = rest.rsplit_once('@').and_then(|(login, _)| login.split_once(':'));
+    let is_socket = scheme.to_ascii_lowercase().ends_with("unix");
+    !is_socket && password.is_some_and(|(_, password)| password.contains('/'))
+}
+
+/// Returns our spelling of a scheme that other libraries write with a hyphen, such as `redis-cluster://`.
+pub(crate) fn corrected_scheme(address: &str) -> Option<String> {
+    let (scheme, _) = address.split_once("://")?;
+    let corrected = format!("{}://", scheme.replace('-', "+"));
+    (scheme.contains('-') && scheme_length(&corrected) > 0).then_some(corrected)
 }
 
 pub(crate) const LIST: &str = "one address, or a list with commas and without quotes: host1,host2,host3";

@@ -32,7 +32,7 @@ use super::transport::connection::field;
 use crate::node::facts::{Missing, ServerInfo};
 
 /// The client compares these words. They are never hidden, even if they contain the password.
-const KEYWORDS: [&str; 6] = ["master", "slave", "replica", "standalone", "cluster", "noeviction"];
+const KEYWORDS: [&str; 7] = ["master", "slave", "replica", "standalone", "cluster", "sentinel", "noeviction"];
 
 /// Parses the replies to `INFO`, [`persistence`] and `HELLO`. Each can be an error, or `Nil` if it was not asked.
 pub(super) fn parse(info: &Wire, config: &Wire, hello: &Wire, target: &Target) -> ServerInfo {

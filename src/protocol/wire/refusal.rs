@@ -186,7 +186,7 @@ impl Refusal {
                 "use the same settings in all clients, or change them with wait_for_reconfigure and reconfigure()"
             }
             Refusal::NoInfo => {
-                "grant +info, or use a server that allows INFO: fenced locks and elections need it"
+                "grant +info and restart the clients, or use a server that allows INFO: fenced locks and elections need it"
             }
             Refusal::NoRunId => {
                 "use a server that reports its run_id for fenced locks and elections: see docs/managed.md"
@@ -195,7 +195,7 @@ impl Refusal {
                 "try again after 2 s; diagnose() and redlock status show why the run_id is missing"
             }
             Refusal::Evicts => {
-                "set maxmemory-policy to noeviction, or set allow_eviction in the client and accept that two clients can hold a lock when the server is full"
+                "set maxmemory-policy to noeviction and restart the clients, or set allow_eviction in the client and accept that two clients can hold a lock when the server is full"
             }
             Refusal::Garnet => "use Redis or Valkey for fenced locks and elections",
             Refusal::Cluster => {

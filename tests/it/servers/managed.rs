@@ -288,6 +288,24 @@ async fn evicting_service_elects_with_the_advised_setting() {
     drop(promptly(redlock.election("leader").campaign()).await.expect("no other candidate"));
 }
 
+/// A client reads `INFO` only when it connects.
+#[tokio::test]
+async fn remedy_that_needs_a_new_connection_says_to_restart() {
+    for (cause, remedy) in [
+        ("CONFIG SET maxmemory-policy volatile-lru", "CONFIG SET maxmemory-policy noeviction"),
+        ("ACL SETUSER locks -info", "ACL SETUSER locks +info"),
+    ] {
+        let server = Server::start_with(&["--maxmemory", "50mb"]).await;
+        let address = format!("redis://locks:secret@{}", server.address());
+        server.type_in::<()>(cause).await;
+        let running = connect(address.clone()).await;
+        server.type_in::<()>(remedy).await;
+        let error = promptly(running.fenced_mutex("a").acquire()).await.expect_err(cause).to_string();
+        assert!(error.contains("and restart the clients"), "{error}");
+        drop(promptly(connect(address).await.fenced_mutex("a").acquire()).await.expect(remedy));
+    }
+}
+
 /// No ACL permission would help here. The second rule keeps the length of the reply.
 #[tokio::test]
 async fn dragonfly_without_run_id_is_not_told_to_grant_info() {

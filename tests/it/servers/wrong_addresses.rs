@@ -1,6 +1,7 @@
-//! Nodes that must never vote: a second address of a server, a replica, and a member of a Redis Cluster.
+//! Nodes that must never vote: a second address of a server, a replica, a Sentinel, and a member of a Redis Cluster.
 
-use harness::{Cluster, LONG_TTL, PROMPT, SHORT_WAIT, promptly, until_all_have_answered};
+use harness::sentinels::Sentinel;
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_WAIT, Server, promptly, until, until_all_have_answered};
 use redlock_quorum::{AcquireError, ConnectError, Redlock, RestartProtection};
 
 use crate::common::{acquired, released, without_quorum};
@@ -64,7 +65,9 @@ async fn replica_cannot_vote() {
     promptly(cluster.builder().connect()).await.expect("two masters");
     cluster.servers[2].kill();
     let replicas = unfit(cluster.builder().connect()).await;
-    assert_eq!(replicas, [(cluster.servers[1].address(), "is a replica: only a master can vote".to_owned())]);
+    let reason = "is a replica: only a master can vote, so use an address that always leads to the master, \
+                  or name its Sentinels: redis+sentinel://host1,host2/mymaster";
+    assert_eq!(replicas, [(cluster.servers[1].address(), reason.to_owned())]);
     without_quorum(redlock.mutex("one-master").acquire_timeout(SHORT_WAIT)).await;
     cluster.assert_nothing_left().await;
 }
@@ -78,5 +81,34 @@ async fn redis_cluster_member_is_rejected_as_a_node() {
             Err(ConnectError::Unfit { nodes }) => assert!(nodes[0].1.contains("cluster"), "{nodes:?}"),
             other => panic!("{arguments:?}: {other:?}"),
         }
+    }
+}
+
+#[tokio::test]
+async fn sentinel_as_a_node_is_refused_with_an_address_that_works() {
+    let master = Server::start().await;
+    let sentinel = Sentinel::start(&master, 1, PROMPT, |_, _| Vec::new()).await;
+    let nodes = unfit(Redlock::connect(format!("redis://:guard@{}", sentinel.address()))).await;
+    let advised = nodes[0].1.split(' ').find(|word| word.starts_with("redis+sentinel://"));
+    let address = advised.expect(&nodes[0].1).replace("host1,host2", &sentinel.address());
+    let builder = harness::over([format!("{address}?sentinel_password=guard")]);
+    until("the Sentinel has run for 2 s", async || builder.clone().connect().await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn misspelled_address_is_refused_with_its_remedy() {
+    for (address, remedy) in [
+        ("redis://:secret/secret@127.0.0.1:1", "write / as %2F"),
+        ("redis://:1234/secret@127.0.0.1:1", "write / as %2F"),
+        ("app:/secret@127.0.0.1:1", "write / as %2F"),
+        ("redis+sentinel://:secret/secret@127.0.0.1:1,127.0.0.1:2/mymaster", "write / as %2F"),
+        ("redis+sentinel://127.0.0.1:1/mymaster?sentinel_password=secret/secret", "write / as %2F"),
+        ("redis+cluster://:secret/secret@127.0.0.1:1,127.0.0.1:2?votes=3", "write / as %2F"),
+        ("redis-cluster://127.0.0.1:1,127.0.0.1:2", "with + instead of - in its scheme: redis+cluster://"),
+        ("rediss-sentinel://:secret@127.0.0.1:1/mymaster", "in its scheme: rediss+sentinel://"),
+        ("cluster://127.0.0.1:1", "redis+cluster://host1,host2"),
+    ] {
+        let error = Redlock::builder().nodes(address).connect_lazy().expect_err(address).to_string();
+        assert!(error.contains(remedy) && !error.contains("secret"), "{address}: {error}");
     }
 }

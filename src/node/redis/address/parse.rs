@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use super::lookup::{ClusterPart, Lookup, SentinelMaster};
 use super::target::{Directory, Target};
 use crate::config::address::{
-    DirectoryKind, DirectoryUrl, LIST, LOGIN_IS_CUT, check_options, is_host, is_list, is_login_cut,
-    take_appendfsync_always, without_tls, wrong_host,
+    DirectoryKind, DirectoryUrl, LIST, LOGIN_IS_CUT, SLASH_IN_LOGIN, check_options, corrected_scheme,
+    has_slash_in_password, is_host, is_list, is_login_cut, take_appendfsync_always, without_tls, wrong_host,
 };
 use crate::config::login::{LoginSource, check_length};
 use crate::config::node::{NodeConfig, PasswordFiles, check_connect_timeout};
@@ -69,12 +69,15 @@ impl Target {
                 DirectoryKind::Cluster => Target::parse_cluster(config, url, &refused),
             };
         }
-        const FORMS: &str = "host, host:port, redis://host:port/db, rediss://host:port/db, redis+sentinel://host1,host2/mymaster or redis+unix:///path";
+        const FORMS: &str = "host, host:port, redis://host:port/db, rediss://host:port/db, redis+cluster://host1,host2, redis+sentinel://host1,host2/mymaster or redis+unix:///path";
         const PASSWORD: &str =
             " (in a password, write @ as %40 and a comma as %2C, or use NodeConfig::password)";
         let forms = format!("{FORMS}{}", if shown.contains("***") { PASSWORD } else { "" });
         if config.address.trim_start_matches(['[', ' ']).starts_with(['"', '\'']) {
             return Err(refused(LIST));
+        }
+        if let Some(scheme) = corrected_scheme(config.address.trim()) {
+            return Err(refused(&format!("written with + instead of - in its scheme: {scheme}")));
         }
         if config.address.contains(',') {
             let bound = "one address for each node; in a password, write a comma as %2C";
@@ -91,6 +94,9 @@ impl Target {
             return Err(refused("without a fragment: certificates are always checked"));
         }
         let (url, appendfsync_always) = take_appendfsync_always(&url)?;
+        if has_slash_in_password(&url) {
+            return Err(refused(SLASH_IN_LOGIN));
+        }
         if let Some(bound) = wrong_host(&url) {
             return Err(refused(bound));
         }

@@ -72,12 +72,18 @@ impl Target {
         }
     }
 
+    /// Returns the scheme for an address in a remedy, which must not turn off TLS.
+    pub(crate) fn scheme(&self) -> &'static str {
+        #[cfg(feature = "tls")]
+        if self.tls.is_some() {
+            return "rediss";
+        }
+        "redis"
+    }
+
     /// Returns the address that the user must write if this server is a member of a Redis Cluster.
     pub(crate) fn as_cluster(&self) -> String {
-        #[cfg(feature = "tls")]
-        let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
-        #[cfg(not(feature = "tls"))]
-        let scheme = "redis";
+        let scheme = self.scheme();
         match self.info.addr() {
             ConnectionAddr::Tcp(host, port) if host.contains(':') => {
                 format!("{scheme}+cluster://[{host}]:{port}")
