@@ -73,7 +73,7 @@ fn read_node<E: Error>(node: &Value) -> Result<NodeConfig, E> {
             return Err(E::custom("a node must be an address, or a map with the address and other settings"));
         }
     };
-    check_names(settings, if cfg!(feature = "tls") { &NODE_NAMES } else { &NODE_NAMES[..9] })?;
+    check_names(settings, if cfg!(feature = "tls-no-provider") { &NODE_NAMES } else { &NODE_NAMES[..9] })?;
     // Null is the same as a missing setting.
     let given = NODE_NAMES.into_iter().filter_map(|name| match find(settings, name)? {
         Value::Null => None,
@@ -96,7 +96,7 @@ fn read_node<E: Error>(node: &Value) -> Result<NodeConfig, E> {
             _ => node,
         };
     }
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     {
         /// A bundle of all public certificate authorities has about 200 KiB.
         const MAX_PEM_FILE: usize = 16 * 1024 * 1024;

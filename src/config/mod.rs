@@ -12,7 +12,7 @@
 //! | `environment.rs`, `file.rs` | reads them from variables, and with `serde` |
 
 pub(crate) mod address;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub(crate) mod certificates;
 pub(crate) mod client;
 pub(crate) mod duration;

@@ -10,7 +10,7 @@ pub(super) enum Step {
     Discovery,
     Lookup,
     Tcp,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     Tls,
     Login,
     Reply,
@@ -22,7 +22,7 @@ impl Step {
             Step::Discovery => "discovering the master",
             Step::Lookup => "looking up the host name",
             Step::Tcp => "opening the TCP connection",
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             Step::Tls => "waiting for the TLS handshake",
             Step::Login => "logging in",
             Step::Reply => "waiting for a reply after the login",

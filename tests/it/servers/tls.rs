@@ -11,6 +11,7 @@ use harness::sentinels::Sentinel;
 use harness::{Cluster, PROMPT, Server, over, owned, until};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use redlock_quorum::{ConnectError, NodeConfig, Redlock, RedlockBuilder};
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
 /// A certificate authority.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -131,6 +132,17 @@ async fn lock_works_over_tls() {
         let redlock = nodes(&cluster, before, |node| node.ca_certificate(authority.pem())).connect().await;
         use_lock_in_every_way(&redlock.unwrap_or_else(|error| panic!("{before}: {error:#}")), &cluster).await;
     }
+}
+
+/// No other test uses the provider of the process. `tests/package` tests `tls-no-provider` without `tls`.
+#[tokio::test]
+async fn feature_tls_neither_installs_nor_uses_a_default_provider() {
+    let (_cluster, builder) = server_and_builder().await;
+    gets_a_lock(builder.clone()).await;
+    #[allow(deprecated)]
+    let unsuitable = CryptoProvider { cipher_suites: Vec::new(), ..ring::default_provider() };
+    unsuitable.install_default().expect("the client has installed none");
+    gets_a_lock(builder).await;
 }
 
 /// The Sentinel and the master have certificates for different host names.

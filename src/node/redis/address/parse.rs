@@ -16,13 +16,17 @@ use crate::config::login::{LoginSource, check_length};
 use crate::config::node::{NodeConfig, PasswordFiles, check_connect_timeout};
 use crate::config::redact::without_password;
 use crate::node::redis::progress::Progress;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::node::redis::transport::tls::Tls;
 use crate::protocol::text::SettingsError;
 use crate::protocol::wire::HashTag;
 
 /// Creates the error for an address from what it must be.
 type Refusal<'a> = &'a dyn Fn(&str) -> SettingsError;
+
+const TLS_IS_DISABLED: &str = "without TLS, because the feature `tls` is not enabled. If the program already \
+    uses rustls, a second provider can make it panic: enable `tls-no-provider` instead, and call \
+    install_default() of your provider (see docs/servers.md)";
 
 /// For the name of a master, and for a hash tag.
 fn is_in_name(byte: u8) -> bool {
@@ -87,8 +91,8 @@ impl Target {
             return Err(refused(LIST));
         }
         let (url, secure) = without_tls(config.address.trim());
-        if secure && cfg!(not(feature = "tls")) {
-            return Err(refused("without TLS, because the feature `tls` is not enabled"));
+        if secure && cfg!(not(feature = "tls-no-provider")) {
+            return Err(refused(TLS_IS_DISABLED));
         }
         if secure && url.contains('#') {
             return Err(refused("without a fragment: certificates are always checked"));
@@ -148,7 +152,7 @@ impl Target {
         if login.password().is_none() && login.username().is_some_and(|username| !username.is_empty()) {
             login = login.set_password("");
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         let tls = match info.addr() {
             ConnectionAddr::Tcp(host, _) if secure => Some(Tls::read(host, &shown, &config.certificates)?),
             _ if config.certificates.is_empty() => None,
@@ -165,7 +169,7 @@ impl Target {
             appendfsync_always: config.appendfsync_always || appendfsync_always,
             connect_timeout: config.connect_timeout,
             progress: Progress::default(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls,
         })
     }
@@ -253,7 +257,7 @@ impl Target {
         let member = |host: &str| {
             let address = format!("{scheme}://{login}{}", host.trim());
             let member = Target::parse(&NodeConfig { address, database: None, ..config.clone() })?;
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             let member = Target { tls: member.tls.clone().map(Tls::for_all_members), ..member };
             Ok(member)
         };

@@ -379,14 +379,14 @@ fn invalid_address_is_reported_without_its_password() {
 }
 
 #[test]
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 fn tls_address_without_the_feature_is_refused() {
     for scheme in ["rediss", "valkeys", "REDISS"] {
         let message = read(&format!("{scheme}://app:secret@10.0.0.1")).err().unwrap_or_default();
         let expected = format!(
             "nodes is \"{scheme}://app:***@10.0.0.1\", but must be without TLS, because the feature `tls` is not enabled"
         );
-        assert_eq!(message, expected);
+        assert!(message.starts_with(&expected) && message.contains("install_default()"), "{message}");
     }
 }
 

@@ -9,7 +9,7 @@ use redis::{ConnectionAddr, ConnectionInfo};
 use super::lookup::{Address, ClusterPart, Lookup};
 use crate::config::login::{Login, LoginSource};
 use crate::node::redis::progress::Progress;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::node::redis::transport::tls::Tls;
 use crate::protocol::text::printable;
 
@@ -33,7 +33,7 @@ pub(crate) struct Target {
     pub(super) connect_timeout: Option<Duration>,
     /// Shared by a node and its master, but not by the servers that name the master.
     pub(super) progress: Progress,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(super) tls: Option<Tls>,
 }
 
@@ -49,7 +49,7 @@ impl Target {
     pub(crate) fn at(&self, address: &Address) -> Result<Target, String> {
         Ok(Target {
             info: self.info.clone().set_addr(ConnectionAddr::Tcp(address.host.clone(), address.port)),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             tls: self.tls.as_ref().map(|tls| tls.with_host(&address.host)).transpose()?,
             ..self.clone()
         })
@@ -74,7 +74,7 @@ impl Target {
 
     /// Returns the scheme for an address in a remedy, which must not turn off TLS.
     pub(crate) fn scheme(&self) -> &'static str {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if self.tls.is_some() {
             return "rediss";
         }
@@ -167,7 +167,7 @@ impl Target {
     }
 
     /// Returns the names of the nodes that are reached over the network without TLS, if other nodes use TLS.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) fn nodes_missing_tls(targets: &[Target]) -> Vec<&str> {
         let is_plain =
             |target: &&Target| target.tls.is_none() && matches!(target.info.addr(), ConnectionAddr::Tcp(..));
@@ -214,13 +214,13 @@ impl Target {
         }
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) fn tls(&self) -> Option<&Tls> {
         self.tls.as_ref()
     }
 
     /// Returns the settings for a member of a cluster whose certificate contains the configured name, not its own.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) fn with_configured_name(&self) -> Option<Target> {
         Some(Target { tls: Some(self.tls.as_ref()?.with_configured_name()?), ..self.clone() })
     }

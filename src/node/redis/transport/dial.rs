@@ -35,7 +35,7 @@ pub(super) async fn open(
         ConnectionAddr::Tcp(host, port) => {
             let (stream, route) = connect(host, *port, timeouts, progress).await?;
             let secured = secure(target, stream, timeouts).await.map(|connection| (connection, Some(route)));
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             if secured.is_err()
                 && let Some(target) = target.with_configured_name()
             {
@@ -87,7 +87,7 @@ async fn connect(
     }
 }
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 async fn secure(
     target: &Target,
     stream: TcpStream,
@@ -103,7 +103,7 @@ async fn secure(
     })
 }
 
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 async fn secure(_: &Target, stream: TcpStream, _: Timeouts) -> Result<Connection, HandshakeError> {
     Ok(Connection::over(stream))
 }

@@ -18,5 +18,5 @@ pub(super) mod linger;
 pub(super) mod link;
 pub(super) mod login;
 pub(super) mod questions;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub(super) mod tls;

@@ -8,10 +8,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::WantsClientCert;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, RootCertStore};
+use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 
 use crate::config::certificates::{Certificates, ClientPem};
 use crate::protocol::text::{SettingsError, printable};
@@ -39,14 +39,7 @@ impl Tls {
     pub(crate) fn read(host: &str, address: &str, given: &Certificates) -> Result<Tls, SettingsError> {
         let named = server_name(host)
             .map_err(|bound| SettingsError::new("nodes", address, format_args!("{bound}")))?;
-        // Name the provider explicitly, because the process may have another default provider, or none.
-        // rustls 0.23.48 deprecates this one because it has no post-quantum key exchange. Its alternative, aws-lc-rs, is a much
-        // larger C library, and needs more build tools on some platforms.
-        #[allow(deprecated)]
-        let provider = Arc::new(ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("the provider speaks the versions that are compiled in")
+        let config = builder_with(provider(), address)?
             .with_root_certificates(trusted(address, given.authorities.as_deref())?);
         let config = match &given.client {
             Some(client) => client.add_to(config, address)?,
@@ -99,6 +92,37 @@ impl ClientPem {
     }
 }
 
+/// Ignores the default provider of the process, so that the client works the same with any, or none.
+#[cfg(feature = "tls")]
+fn provider() -> Option<Arc<CryptoProvider>> {
+    // rustls 0.23.48 deprecates this one because it has no post-quantum key exchange. Its alternative, aws-lc-rs, is a much
+    // larger C library, and needs more build tools on some platforms.
+    #[allow(deprecated)]
+    Some(Arc::new(tokio_rustls::rustls::crypto::ring::default_provider()))
+}
+
+#[cfg(not(feature = "tls"))]
+fn provider() -> Option<Arc<CryptoProvider>> {
+    CryptoProvider::get_default().cloned()
+}
+
+/// Unlike `ClientConfig::builder`, this neither panics nor installs a provider for the process.
+fn builder_with(
+    provider: Option<Arc<CryptoProvider>>,
+    address: &str,
+) -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, SettingsError> {
+    const REMEDY: &str = "call rustls::crypto::aws_lc_rs::default_provider().install_default() at the start \
+                          of main, or the same for another provider";
+    let refused = |cause: &str| {
+        let bound = format_args!("used with a crypto provider of rustls 0.23, and {cause}: {REMEDY}");
+        SettingsError::new("nodes", address, bound)
+    };
+    let provider = provider.ok_or_else(|| refused("the feature `tls-no-provider` finds none installed"))?;
+    ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| refused(&format!("the installed one is unsuitable ({error})")))
+}
+
 fn server_name(host: &str) -> Result<ServerName<'static>, &'static str> {
     ServerName::try_from(host.to_owned()).map_err(|_| "a valid host name or IP address")
 }
@@ -132,4 +156,24 @@ fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
 /// Creates an error that shows nothing of the PEM, because the user may have passed the private key by mistake.
 fn refused(field: &'static str, pem: &[u8], address: &str, bound: fmt::Arguments<'_>) -> SettingsError {
     SettingsError::new(field, format!("{} bytes for {address}", pem.len()), bound)
+}
+
+/// `tests/package` checks the same in a program without the feature `tls`.
+#[cfg(test)]
+#[cfg(feature = "tls")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_or_unsuitable_provider_is_refused_with_the_remedy() {
+        let ring = || Arc::unwrap_or_clone(provider().expect("ring"));
+        for (provider, cause) in [
+            (None, "finds none installed"),
+            (Some(CryptoProvider { cipher_suites: Vec::new(), ..ring() }), "is unsuitable"),
+            (Some(CryptoProvider { kx_groups: Vec::new(), ..ring() }), "is unsuitable"),
+        ] {
+            let error = builder_with(provider.map(Arc::new), "rediss://a").expect_err(cause).to_string();
+            assert!(error.contains(cause) && error.contains("install_default()"), "{error}");
+        }
+    }
 }
