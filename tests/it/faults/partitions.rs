@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::backend::{Backend, Nodes, on_both};
 use crate::common::{
-    acquired, connected, in_the_end, ms, proxies_before, released, secs, type_into, until_all_grant,
-    until_key_on_nodes,
+    acquired, all_vote, connected, in_the_end, ms, proxies_before, released, secs, type_into,
+    until_all_grant, until_key_on_nodes,
 };
 
 on_both!(
@@ -134,11 +134,11 @@ async fn assert_late_sets_leave(max_keys: usize, settings: fn(RedlockBuilder) ->
     let ours = connected(settings(over(proxies.iter().map(Proxy::address)))).await;
     let theirs = cluster.redlock().await;
     proxies.iter().for_each(Proxy::strand);
-    let tried = promptly(ours.mutex("job").ttl(LONG_TTL).try_acquire()).await;
-    assert!(matches!(tried, Err(AcquireError::NoQuorum(_))), "{tried:?}");
-    // An old connection may also hold back a `SET` of this call. Its key may stay until the ttl ends, so the ttl is short.
-    let again = in_the_end(ours.mutex("other").ttl(SHORT_TTL)).await;
-    released(again).await.expect("the lock was held");
+    // Polled only once, so that it makes no second attempt. That could leave a late `SET` of its own.
+    let mut call = Box::pin(ours.mutex("job").ttl(LONG_TTL).try_acquire());
+    assert!(futures::poll!(&mut call).is_pending());
+    all_vote(&ours).await;
+    drop(call);
     assert_eq!(cluster.ours().await, [], "it has not arrived");
 
     let sets = async || join_all(cluster.servers.iter().map(|server| server.calls("set"))).await;
