@@ -57,7 +57,7 @@ pub(super) async fn scan(
 fn pattern(prefix: &[u8]) -> Vec<u8> {
     let escaped =
         prefix.iter().flat_map(|byte| br"*?[\".contains(byte).then_some(b'\\').into_iter().chain([*byte]));
-    escaped.chain([b'*']).collect()
+    escaped.chain(*b"*").collect()
 }
 
 /// Returns the next cursor, and the keys.
