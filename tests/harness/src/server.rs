@@ -47,11 +47,22 @@ pub const SILENT: [&str; 8] = ["--user", "default", "on", "nopass", "~*", "&*", 
 
 /// Whether the tests run on the oldest supported server.
 pub fn is_redis_6() -> bool {
-    static IS_6: LazyLock<bool> = LazyLock::new(|| {
-        let version = Command::new(process::program(&[])).arg("--version").output();
-        version.is_ok_and(|version| version.stdout.starts_with(b"Redis server v=6."))
-    });
+    static IS_6: LazyLock<bool> = LazyLock::new(|| matches!(redis_version(&[]), Some((6, _))));
     *IS_6
+}
+
+/// The major and minor version of the program that gets these arguments. `None` for Valkey.
+fn redis_version(arguments: &[String]) -> Option<(u32, u32)> {
+    let output = Command::new(process::program(arguments)).arg("--version").output().ok()?;
+    let output = String::from_utf8_lossy(&output.stdout);
+    let mut numbers = output.strip_prefix("Redis server v=")?.split('.');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+/// Since 8.12, Redis refuses a cluster bus without TLS by default. Other servers may not know the setting that allows it.
+fn protects_cluster_bus(arguments: &[String]) -> bool {
+    arguments.iter().any(|argument| argument == "--cluster-enabled")
+        && redis_version(arguments).is_some_and(|version| version >= (8, 12))
 }
 
 /// Redis 6 always allows `DEBUG`, and can deny only whole commands.
@@ -116,7 +127,7 @@ impl Server {
                 return server;
             }
         }
-        panic!("no server starts with these arguments")
+        panic!("no server starts with these arguments: the tests need Valkey, or Redis 7 or later")
     }
 
     /// Returns false if another process has the port.
@@ -131,6 +142,9 @@ impl Server {
         arguments.extend(self.arguments.iter().cloned().chain(owned(more)));
         if is_redis_6() {
             adapt_to_redis_6(&mut arguments);
+        }
+        if self.host == HERE && protects_cluster_bus(&arguments) {
+            arguments.extend(owned(&["--cluster-bus-port-protected-mode", "no"]));
         }
         self.reserved_port = None;
         let mut process = Process::start(self.directory.path(), &arguments, &self.surroundings);
