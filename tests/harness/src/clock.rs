@@ -100,7 +100,8 @@ impl Clock {
     /// The environment of a process that uses this clock.
     pub fn surroundings(&self) -> ServerEnvironment {
         let library = LIBRARY.as_ref().expect("compiled: there is a clock");
-        let variables = vec![("LD_PRELOAD", library.into()), ("TEST_CLOCK", self.path.clone().into())];
+        let mut variables = preload::variables(library);
+        variables.push(("TEST_CLOCK", self.path.clone().into()));
         ServerEnvironment { variables, ..ServerEnvironment::default() }
     }
 

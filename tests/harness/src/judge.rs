@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// A time on the monotonic clock of this machine, in nanoseconds. All processes share it, and it continues while the machine is
-/// suspended.
+/// A time on the monotonic clock of this machine, in nanoseconds. All processes share it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub u64);
 
 impl Moment {
     pub fn now() -> Self {
-        let time = clock_gettime(ClockId::Boottime);
+        let time = clock_gettime(ClockId::Monotonic);
         let (seconds, nanos) = (u64::try_from(time.tv_sec), u64::try_from(time.tv_nsec));
         Moment(seconds.expect("after the boot") * 1_000_000_000 + nanos.expect("below a second"))
     }

@@ -1,7 +1,8 @@
 //! Compiles a library that replaces functions of the C library in a child process, with `LD_PRELOAD`.
 
+use std::ffi::OsString;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Returns the path of the library, or why this machine cannot have one. Replaces the file of earlier processes, so call it only once
@@ -24,4 +25,14 @@ pub fn compile(name: &str, source: &[u8]) -> Result<PathBuf, String> {
     assert!(output.status.success(), "{name}.c: {}", String::from_utf8_lossy(&output.stderr));
     std::fs::rename(&fresh, &library).expect("a writable folder");
     Ok(library)
+}
+
+/// The environment variables that load a library. `LD_PRELOAD` gets only the file name, because it splits a path at spaces.
+pub fn variables(library: &Path) -> Vec<(&'static str, OsString)> {
+    let mut folders = OsString::from(library.parent().expect("a folder"));
+    if let Some(inherited) = std::env::var_os("LD_LIBRARY_PATH") {
+        folders.push(":");
+        folders.push(inherited);
+    }
+    vec![("LD_PRELOAD", library.file_name().expect("a file").into()), ("LD_LIBRARY_PATH", folders)]
 }

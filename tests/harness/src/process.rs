@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use tokio::net::TcpSocket;
 
 /// A child process. It is killed on drop, even if it is paused.
@@ -27,6 +27,7 @@ pub struct ServerEnvironment {
 
 impl Process {
     pub fn start(directory: &Path, arguments: &[String], surroundings: &ServerEnvironment) -> Self {
+        allow_many_files();
         let child = spawn_server(directory, arguments, surroundings);
         let orphan = [OsString::from(child.id().to_string()), directory.into()];
         Process { watchdog: spawn_watchdog(r#"kill -KILL "$0"; rm -r "$1""#, orphan), child }
@@ -34,6 +35,7 @@ impl Process {
 
     /// Runs any other program.
     pub fn run(command: &mut Command) -> Self {
+        allow_many_files();
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let orphan = [OsString::from(child.id().to_string())];
         Process { watchdog: spawn_watchdog(r#"kill -KILL "$0""#, orphan), child }
@@ -92,6 +94,18 @@ impl Drop for Process {
             let _ = child.kill();
             let _ = child.wait();
         }
+    }
+}
+
+/// Raises the soft limit of open files. It is usually 1024 on Linux and 256 on macOS, and one test alone needs about 1000.
+fn allow_many_files() {
+    // macOS can refuse more.
+    const FILES: u64 = 10_240;
+    let mut limit = getrlimit(Resource::Nofile);
+    let wanted = limit.maximum.map_or(FILES, |maximum| maximum.min(FILES));
+    if limit.current.is_some_and(|current| current < wanted) {
+        limit.current = Some(wanted);
+        setrlimit(Resource::Nofile, limit).expect("within the hard limit");
     }
 }
 
@@ -175,8 +189,13 @@ pub fn free_port() -> u16 {
 }
 
 /// Occupies a port. Connections to it are refused.
+///
+/// Outside Linux, the port stays free: macOS would let connections to a bound port time out.
 pub fn reserve(address: &str) -> std::io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
+    if cfg!(not(target_os = "linux")) {
+        return Ok(socket);
+    }
     // With this option, `bind` succeeds although old connections still use the port. Later, the option would also let other
     // servers use the port.
     socket.set_reuseaddr(true)?;

@@ -235,7 +235,8 @@ impl SharedState {
 
 async fn listen(listener: TcpListener, road: Arc<SharedState>) {
     let mut forwarding = JoinSet::new();
-    while let Ok((client, address)) = listener.accept().await {
+    loop {
+        let (client, address) = listener.accept().await.expect("the proxy accepts a connection");
         while forwarding.try_join_next().is_some() {}
         forwarding.spawn(forward(client, road.clone(), road.opened(address.ip())));
     }

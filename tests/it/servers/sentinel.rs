@@ -262,12 +262,14 @@ async fn holder_beyond_the_cut_loses_its_lock_first(promote: impl AsyncFnOnce(&D
 
 /// Guarantee: Failover with Sentinel
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn operator_replaces_a_master_that_is_cut_off_with_a_holder() {
     holder_beyond_the_cut_loses_its_lock_first(async |network| network.fail_over_at(1).await).await;
 }
 
 /// The Sentinels wait for 30 s before they replace the master, and 30 s more after each election without a winner.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn sentinels_replace_a_master_that_is_cut_off_with_a_holder() {
     let promote = async |network: &DividedNetwork| network.is_promoted_at(1, 6 * FAILOVER).await;
     holder_beyond_the_cut_loses_its_lock_first(promote).await;
@@ -275,6 +277,7 @@ async fn sentinels_replace_a_master_that_is_cut_off_with_a_holder() {
 
 /// `SENTINEL FAILOVER` needs no votes. So one Sentinel can name another master than the majority for a long time.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn master_that_a_minority_has_promoted_is_not_used() {
     let network = DividedNetwork::start().await;
     let (here, there) = network.watched.sentinels.split_at(2);
