@@ -8,6 +8,8 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
+use crate::common::run_in_own_process;
+
 /// Asks the guard for its report at each message, and at each change of a span.
 struct AsksTheGuard {
     guard: Arc<Mutex<Option<Guard>>>,
@@ -63,8 +65,14 @@ impl Visit for Message<'_> {
     }
 }
 
+#[test]
+fn log_subscriber_can_use_the_lock_that_is_logged() {
+    run_in_own_process(module_path!(), "helper_logs_a_lost_lock");
+}
+
 #[tokio::test(start_paused = true)]
-async fn log_subscriber_can_use_the_lock_that_is_logged() {
+#[ignore = "a child process of the previous test"]
+async fn helper_logs_a_lost_lock() {
     let nodes = MemoryNodes::new(3);
     let redlock = nodes.redlock();
     let (messages, written) = std::sync::mpsc::channel();

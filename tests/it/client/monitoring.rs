@@ -14,6 +14,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
+use crate::common::run_in_own_process;
 use crate::repository::tidy::{read, root};
 
 /// Returns the value of each counter and gauge, and the values of each histogram.
@@ -181,8 +182,14 @@ impl Subscriber for Spans {
     }
 }
 
+#[test]
+fn spans_cover_the_call_and_the_time_of_the_lock() {
+    run_in_own_process(module_path!(), "helper_records_spans");
+}
+
 #[tokio::test(start_paused = true)]
-async fn spans_cover_the_call_and_the_time_of_the_lock() {
+#[ignore = "a child process of the previous test"]
+async fn helper_records_spans() {
     let spans = Spans::default();
     let _subscriber = tracing::subscriber::set_default(spans.clone());
     let nodes = MemoryNodes::new(3);

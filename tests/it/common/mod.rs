@@ -163,3 +163,12 @@ pub(crate) fn only_test(module: &str, name: &str) -> Command {
     command.args(["--exact", &format!("{module}::{name}"), "--include-ignored", "--nocapture"]);
     command
 }
+
+/// Runs a test that sets a subscriber. `tracing` caches for the whole process whether an event or a span is enabled, so a
+/// test on another thread could disable it.
+pub(crate) fn run_in_own_process(module: &str, name: &str) {
+    let output = only_test(module, name).output().expect("this program");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let has_passed = output.status.success() && stdout.contains(" 1 passed");
+    assert!(has_passed, "{stdout}{}", String::from_utf8_lossy(&output.stderr));
+}
