@@ -1,5 +1,6 @@
 //! The repository itself: its layers and links, the code in the manual, the examples, and the judge of the harness.
 
+mod choice_of_server;
 mod examples;
 mod judge;
 mod manual;
