@@ -14,18 +14,21 @@ jobs:
   # Formatting, lints, each feature alone, documentation, the oldest Rust, and all tests.
   check:
     if: github.event_name != 'schedule'
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
+    env:
+      RUSTUP_TOOLCHAIN: 1.95.0 # warnings are errors, and each version of Rust adds some
     steps:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # a test also builds an earlier commit
       - uses: mamba-org/setup-micromamba@v2 # the scripts install the servers and tools with it
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run
 
   long-tests:
     if: github.event_name == 'schedule'
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v6
@@ -34,26 +37,26 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: tests/run --all
 
-  # Compiles the library. The command `redlock` needs a Unix system, so Windows gets all features except `cli`.
+  # Only compiles. The command `redlock` and the tests need a Unix system, so Windows gets only the library.
   other-systems:
     if: github.event_name != 'schedule'
     strategy:
       matrix:
         include:
           - system: macos-latest
-            features: tls,blocking,serde,metrics,cli
+            arguments: --workspace --all-targets --all-features
           - system: windows-latest
-            features: tls,blocking,serde,metrics
+            arguments: --features tls,blocking,serde,metrics
     runs-on: ${{ matrix.system }}
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v6
-      - run: cargo check --locked --features ${{ matrix.features }}
+      - run: cargo check --locked ${{ matrix.arguments }}
 
   # Programs that were written for this commit must still compile.
   public-api:
     if: github.event_name != 'schedule'
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v6
@@ -66,7 +69,7 @@ jobs:
 
   # Also every night, because vulnerabilities are found in old versions.
   known-vulnerabilities:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v6
