@@ -19,7 +19,7 @@ async fn client_without_any_socket_option_gets_a_lock() {
     let server = Server::start().await;
     let library = preload::compile("socket_options", REFUSE_ALL_OPTIONS).expect("a C compiler");
     let mut child = tokio::process::Command::from(only_test(module_path!(), "helper_takes_a_lock"));
-    child.env("LD_PRELOAD", library).env(NODE, server.address());
+    child.envs(preload::variables(&library)).env(NODE, server.address());
     let output = promptly(child.output()).await.expect("started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(server.calls("set").await > 0);
