@@ -38,7 +38,7 @@ async fn assert_all_are_kept(redlock: &Redlock, time: Duration) {
             // An election refuses a `node_timeout` that does not fit into its lease.
             Err(AcquireError::Settings(error)) if error.to_string().contains("node_timeout") => {}
             elected => {
-                elected.expect("no rival").run_until_lost(sleep(time)).await.expect("the leader stays")
+                elected.expect("no rival").run_until_lost(sleep(time)).await.expect("the leader stays");
             }
         }
     };
