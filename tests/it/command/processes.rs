@@ -68,13 +68,13 @@ enum End {
 }
 
 /// A command whose script has started its worker.
-struct Holder {
+pub(super) struct Holder {
     command: Child,
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
 }
 
 impl Holder {
-    async fn start(cluster: &Cluster, arguments: &str, shell: &str, script: &str) -> Holder {
+    pub(super) async fn start(cluster: &Cluster, arguments: &str, shell: &str, script: &str) -> Holder {
         let folder = cluster.servers[0].directory().to_path_buf();
         std::fs::write(folder.join("work"), WORKER).expect("a file");
         let inner = redlock(cluster);
@@ -84,33 +84,38 @@ impl Holder {
         command.arg(inner.get_program()).args(inner.get_args());
         // In the foreground of a terminal, INT would count as Ctrl-C.
         command.process_group(0).current_dir(&folder).stdin(Stdio::piped()).stdout(Stdio::null());
-        let holder = Holder { command: command.stderr(Stdio::null()).spawn().expect("started"), folder };
+        let messages = std::fs::File::create(folder.join("messages")).expect("a file");
+        let holder = Holder { command: command.stderr(messages).spawn().expect("started"), folder };
         until(script, async || holder.has("worker")).await;
         holder
     }
 
-    fn has(&self, file: &str) -> bool {
+    pub(super) fn has(&self, file: &str) -> bool {
         self.folder.join(file).exists()
     }
 
+    pub(super) fn read(&self, file: &str) -> String {
+        std::fs::read_to_string(self.folder.join(file)).expect("a file")
+    }
+
     /// Whether the process runs whose id is in this file.
-    fn runs(&self, file: &str) -> bool {
+    pub(super) fn runs(&self, file: &str) -> bool {
         group_of(std::fs::read_to_string(self.folder.join(file)).expect("a process id").trim()).is_some()
     }
 
-    fn signal(&self, kind: Signal) {
+    pub(super) fn signal(&self, kind: Signal) {
         kill_process(Pid::from_child(&self.command), kind).expect("it runs");
     }
 
-    fn send_line(&mut self) {
+    pub(super) fn send_line(&mut self) {
         writeln!(self.command.stdin.as_mut().expect("a pipe")).expect("the script reads");
     }
 
-    fn let_worker_finish(&self) {
+    pub(super) fn let_worker_finish(&self) {
         std::fs::write(self.folder.join("finish"), "").expect("a file");
     }
 
-    async fn exit_code(&mut self) -> Option<i32> {
+    pub(super) async fn exit_code(&mut self) -> Option<i32> {
         until("the command ends", async || self.command.try_wait().expect("our child").is_some()).await;
         self.command.wait().expect("our child").code()
     }

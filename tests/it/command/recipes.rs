@@ -23,7 +23,7 @@ async fn systemd_units_accept_the_exit_code_after_term() {
 }
 
 /// Reads the command of a recipe from the documentation.
-fn recipe(start: &str) -> String {
+pub(super) fn recipe(start: &str) -> String {
     let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/command.md");
     let text = std::fs::read_to_string(guide).expect("the recipes");
     let line = text.lines().find_map(|line| Some(&line[line.find(start)?..]));

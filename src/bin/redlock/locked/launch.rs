@@ -35,8 +35,8 @@ pub(crate) struct ProgramOptions {
     /// How long the program may continue after the signal TERM or INT. Then it is killed
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     grace: Duration,
-    /// Who gets forwarded signals: the program and its children, as shell scripts need, or only the program,
-    /// as worker pools need. A lost lock and --max-time always signal all processes
+    /// Who gets forwarded signals: the process group of the program, as shell scripts need, or only the
+    /// program, as worker pools need. A lost lock and --max-time always signal all processes
     #[arg(long, value_name = "WHOM", value_enum, default_value_t = ForwardTo::Group)]
     forward_to: ForwardTo,
     /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of the wait. It does not run beside a holder that was just seen
