@@ -13,7 +13,7 @@ pub(crate) enum Ended {
     Interrupted(ExitStatus),
     /// We stopped it.
     Stopped,
-    /// We stopped it, because the lock cannot be renewed.
+    /// We stopped it, because the lock cannot be renewed, or because this command was paused.
     Lost,
     /// It did not start. The exit code says why.
     NotStarted(u8),

@@ -4,7 +4,8 @@ use std::io::Read;
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{Pid, getpid};
+use rustix::io::Errno;
+use rustix::process::{Pid, getpgid, getpid};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The unit of start times in `/proc`.
@@ -36,8 +37,9 @@ impl Process {
     }
 
     fn all_in_proc() -> Option<Vec<Process>> {
-        // If `/proc` belongs to another PID namespace, a signal to one of its ids can hit a foreign process.
-        Process::read("self").filter(|own| own.id == getpid())?;
+        if !has_own_proc() {
+            return None;
+        }
         let names = std::fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.file_name());
         Some(names.filter_map(|name| Process::read(name.to_str()?)).collect())
     }
@@ -94,6 +96,19 @@ impl Process {
         let bytes = std::fs::read(format!("/proc/{}/{name}", self.id.as_raw_nonzero())).ok()?;
         Some(String::from_utf8_lossy(&bytes).into_owned())
     }
+}
+
+/// If `/proc` belongs to another PID namespace, a signal to one of its ids can hit a foreign process.
+fn has_own_proc() -> bool {
+    Process::read("self").is_some_and(|own| own.id == getpid())
+}
+
+/// Whether a process is known to have ended. Without `/proc`, a zombie may count as running.
+pub(crate) fn has_ended(id: Pid) -> bool {
+    // `/proc` can hide the processes of other users, so a missing entry proves nothing.
+    let line = std::fs::read_to_string(format!("/proc/{}/stat", id.as_raw_nonzero())).unwrap_or_default();
+    let is_zombie = line.rsplit_once(") ").is_some_and(|(_, state)| !is_alive(state));
+    is_zombie && has_own_proc() || getpgid(Some(id)) == Err(Errno::SRCH)
 }
 
 /// The time since the start of the machine. The same for all processes, and it continues in a suspend.
