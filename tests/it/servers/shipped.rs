@@ -132,6 +132,65 @@ async fn repair_of_one_server_ends_no_lock() {
     promptly(guard.release()).await.expect("the lock was held");
 }
 
+async fn keeps_a_new_write(server: &mut ShippedServer) -> bool {
+    server.ask::<()>(redis::cmd("SET").arg("redlock:later").arg(1)).await;
+    server.shut_down().await;
+    server.start_again().await;
+    server.ask(redis::cmd("EXISTS").arg("redlock:later")).await
+}
+
+/// The zeros begin after a transaction, in its `EXEC`, before that, and in its last write.
+#[tokio::test]
+async fn repaired_server_keeps_later_writes() {
+    join_all([0, 1, 10, 14, 20].map(async |lost| {
+        let mut server = ShippedServer::start(&[]).await;
+        server.ask::<()>(redis::cmd("SET").arg("redlock:binary").arg(b"\0\xff\xc3\xa4\n")).await;
+        write_two_keys(&server).await;
+        let kept = log_of(&server).len() - lost;
+        cut_power(&mut server, kept).await;
+        apply(REPAIR, &mut server).await;
+        assert!(keeps_a_new_write(&mut server).await, "{lost} bytes lost");
+        assert_eq!(has_both_keys(&server).await, lost == 0, "{lost} bytes lost");
+        assert!(server.ask::<bool>(redis::cmd("EXISTS").arg("redlock:binary")).await);
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn repair_takes_no_value_for_a_transaction() {
+    let mut server = ShippedServer::start(&[]).await;
+    server.ask::<()>(redis::cmd("SET").arg("redlock:a").arg("MULTI")).await;
+    let intact = log_of(&server);
+    cut_power(&mut server, intact.len()).await;
+    apply(REPAIR, &mut server).await;
+    assert_eq!(log_of(&server), intact);
+}
+
+/// The README's remedy for a log that ends inside a transaction, without zeros.
+#[tokio::test]
+async fn second_restart_after_a_torn_log_keeps_later_writes() {
+    const SYMPTOM: &str = "short read while loading the AOF";
+    for has_new_transaction in [false, true] {
+        let mut server = ShippedServer::start(&[]).await;
+        write_two_keys(&server).await;
+        write_two_keys(&server).await;
+        server.kill();
+        let log = log_of(&server);
+        std::fs::write(server.log(), &log[..log.len() - 20]).expect("a log");
+        server.start_again().await;
+        let output = read(server.directory().join("output"));
+        assert!(output.contains(SYMPTOM) && README.contains(SYMPTOM), "{output}");
+        server.ask::<()>(redis::cmd("SET").arg("redlock:between").arg(1)).await;
+        if has_new_transaction {
+            write_two_keys(&server).await;
+        }
+
+        server.shut_down().await;
+        server.start_again().await;
+        assert!(keeps_a_new_write(&mut server).await && has_both_keys(&server).await);
+    }
+}
+
 /// All servers lose a lock. If its holder is paused, it relies on the lock until the validity ends.
 async fn assert_paused_holder_gets_no_rival(remedy: &str) -> Vec<ShippedServer> {
     let mut servers = three_servers().await;
