@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use crate::api::builder::RedlockBuilder;
+use crate::api::diagnose::{Finding, NodeDiagnosis};
 use crate::api::lock::handle::LockHandle;
 pub use crate::api::once::name::{parse_job_lock, parse_slot_lock};
 use crate::api::once::{name as job_name, slot};
@@ -40,6 +41,11 @@ pub fn start_client(
 /// Whether too few nodes have confirmed the release of this lock, or of one in its set.
 pub fn is_release_unconfirmed(lock: &LockHandle) -> bool {
     lock.locks().any(|lock| lock.is_release_unconfirmed())
+}
+
+/// How this server can lose a held lock: the findings of which the library warns in its log.
+pub fn risks(node: &NodeDiagnosis) -> &[Finding] {
+    &node.risks
 }
 
 /// Whether one of the addresses is `memory://`.

@@ -91,12 +91,6 @@ pub(crate) struct ServerInfo {
     pub missing: Option<Missing>,
 }
 
-/// What the log and the diagnosis say about [`ServerInfo::has_dropped_writes`].
-pub(crate) const DROPPED_WRITES: &str = "has probably dropped writes when it replayed its append-only file, \
-    because the user default lacks ACL permissions (INFO shows unexpected_error_replies)";
-pub(crate) const DROPPED_WRITES_REMEDY: &str = "configure `user default off ~* &* +@all`, and restart the \
-    server; until then, it can lose locks in a restart, and appendfsync_always is ignored";
-
 /// What restart protection needs, but a server does not report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {

@@ -1,7 +1,8 @@
-//! Tells the user why too few servers can vote, and for how long.
+//! Tells the user why too few servers can vote, and for how long, and which of them can lose locks.
 
 use std::time::Duration;
 
+use redlock_quorum::internal::risks;
 use redlock_quorum::{Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, Report, Severity};
 use tokio::time::sleep;
 
@@ -45,12 +46,20 @@ pub(crate) fn why_it_waits(diagnosis: &Diagnosis, is_fenced: bool) -> Option<Str
     }
 }
 
-/// Prints which servers can never vote. With `verbose`, also prints why no lock is available yet.
+/// Prints which servers can never vote. With `verbose`, also prints how a server can lose a lock, and why no
+/// lock is available yet.
 pub(crate) async fn explain_start(redlock: &Redlock, verbose: bool) {
     let diagnosis = redlock.diagnose().await;
-    let missing = missing(&diagnosis);
-    for finding in diagnosis.findings().iter().filter(|finding| finding.severity() == Severity::Error) {
-        if let Some(node) = missing.iter().find(|node| finding.node() == Some(node.address())) {
+    for finding in diagnosis.findings() {
+        let Some(node) = diagnosis.nodes().iter().find(|node| finding.node() == Some(node.address())) else {
+            continue;
+        };
+        let is_shown = if risks(node).contains(finding) {
+            verbose
+        } else {
+            finding.severity() == Severity::Error && !node.can_vote()
+        };
+        if is_shown {
             warn(format_args!("{}: {}: {}", node.address(), finding.what(), finding.advice()));
         }
     }
@@ -72,14 +81,10 @@ pub(crate) fn explain_missing_quorum(diagnosis: &Diagnosis) {
     warn(format_args!("no lock is available{time}, because too few servers can vote: {reasons}"));
 }
 
-fn missing(diagnosis: &Diagnosis) -> Vec<&NodeDiagnosis> {
-    diagnosis.nodes().iter().filter(|node| !node.can_vote()).collect()
-}
-
 /// Returns why each of the other servers cannot vote.
 fn reasons(diagnosis: &Diagnosis) -> String {
-    let missing = missing(diagnosis);
-    let reasons = missing.iter().map(|node| {
+    let missing = diagnosis.nodes().iter().filter(|node| !node.can_vote());
+    let reasons = missing.map(|node| {
         let reason = node.waits_because().or(node.trouble()).unwrap_or("may have lost locks");
         format!("{} {reason}", node.address())
     });

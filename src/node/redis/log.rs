@@ -11,7 +11,7 @@ use super::state::ConnectionState;
 use super::transport::link::Link;
 use super::waits::Wait;
 use crate::monitoring;
-use crate::node::facts::{DROPPED_WRITES, DROPPED_WRITES_REMEDY, ServerInfo};
+use crate::node::risks::Risk;
 use crate::protocol::restart_check::Reason;
 use crate::system::clock::{Clock, SystemClock};
 
@@ -23,15 +23,6 @@ const LONG_WAIT: Duration = Duration::from_secs(1);
 pub(super) struct NodeLog {
     risks: Vec<Risk>,
     voting: Voting,
-}
-
-/// How a server can lose a lock that is held.
-#[derive(PartialEq)]
-enum Risk {
-    DropsWrites,
-    Evicts { policy: String },
-    Garnet,
-    NotDurable { why: String },
 }
 
 #[derive(Default)]
@@ -58,7 +49,7 @@ pub(super) fn connection(node: &str, before: &ConnectionState, after: &Connectio
 impl NodeLog {
     /// Reports the server of a new connection.
     pub(super) fn server(&mut self, node: &str, link: &Link) {
-        let risks = Risk::all_of(&link.info);
+        let risks = Risk::all_of(link.info.contradicting_setting.as_deref(), Some(&link.info));
         for risk in risks.iter().filter(|risk| !self.risks.contains(risk)) {
             risk.log(node);
         }
@@ -104,33 +95,5 @@ fn log_wait(context: &NodeContext, wait: &Wait) {
         info!(node, why, %ready_in, "{MESSAGE}");
     } else {
         warn!(node, why, %ready_in, "{MESSAGE}");
-    }
-}
-
-impl Risk {
-    fn all_of(info: &ServerInfo) -> Vec<Risk> {
-        let risks = [
-            info.contradicting_setting.clone().map(|why| Risk::NotDurable { why }),
-            info.has_dropped_writes.then_some(Risk::DropsWrites),
-            info.evicts_by().map(|policy| Risk::Evicts { policy: policy.to_owned() }),
-            info.is_garnet.then_some(Risk::Garnet),
-        ];
-        risks.into_iter().flatten().collect()
-    }
-
-    fn log(&self, node: &str) {
-        match self {
-            Risk::DropsWrites => warn!(node, "node {DROPPED_WRITES}: {DROPPED_WRITES_REMEDY}"),
-            Risk::Evicts { policy } => {
-                warn!(node, policy, "node may evict locks that are held: set maxmemory-policy to noeviction");
-            }
-            Risk::Garnet => warn!(
-                node,
-                "node is Garnet: start it with --lua-transaction-mode, or two clients can hold the same lock"
-            ),
-            Risk::NotDurable { why } => {
-                warn!(node, why, "appendfsync_always is ignored: the node may lose locks in a restart");
-            }
-        }
     }
 }

@@ -42,7 +42,8 @@ pub(crate) struct ProgramOptions {
     /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of the wait. It does not run beside a holder that was just seen
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = IfUnreachable::Fail)]
     if_unreachable: IfUnreachable,
-    /// Print who holds the lock, how long the wait was, and why the program does not run
+    /// Print who holds the lock, how long the wait was, why the program does not run, and how a server can
+    /// lose the lock
     #[arg(short, long)]
     pub(crate) verbose: bool,
     /// The program and its arguments

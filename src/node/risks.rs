@@ -1,0 +1,82 @@
+//! How a server that votes can lose a held lock. The log, the diagnosis and the command share this list.
+
+use super::facts::ServerInfo;
+use crate::protocol::wire::Refusal;
+
+const DROPPED_WRITES: &str = "has probably dropped writes when it replayed its append-only file, \
+    because the user default lacks ACL permissions (INFO shows unexpected_error_replies)";
+const DROPPED_WRITES_REMEDY: &str = "configure `user default off ~* &* +@all`, and restart the \
+    server; until then, it can lose locks in a restart, and appendfsync_always is ignored";
+pub(crate) const EVICTION_REMEDY: &str = "set maxmemory-policy noeviction: if a lock is evicted, a second \
+    client can get it; with a known maxmemory, fenced locks and elections are refused unless allow_eviction \
+    accepts this risk";
+
+#[derive(PartialEq)]
+pub(crate) enum Risk {
+    DropsWrites,
+    Evicts { policy: String, is_limit_known: bool },
+    Garnet,
+    NotDurable { why: String },
+}
+
+impl Risk {
+    /// `contradicting_setting` is that of the handshake, which decides for the whole connection.
+    pub(crate) fn all_of(contradicting_setting: Option<&str>, info: Option<&ServerInfo>) -> Vec<Risk> {
+        let mut risks = Vec::new();
+        if let Some(why) = contradicting_setting {
+            risks.push(Risk::NotDurable { why: why.to_owned() });
+        }
+        let Some(info) = info else { return risks };
+        if info.has_dropped_writes {
+            risks.push(Risk::DropsWrites);
+        }
+        if let Some(policy) = info.evicts_by() {
+            let is_limit_known = info.has_memory_limit.is_some();
+            risks.push(Risk::Evicts { policy: policy.to_owned(), is_limit_known });
+        }
+        if info.is_garnet {
+            risks.push(Risk::Garnet);
+        }
+        risks
+    }
+
+    pub(crate) fn what(&self) -> String {
+        match self {
+            Risk::DropsWrites => DROPPED_WRITES.to_owned(),
+            Risk::Evicts { policy, is_limit_known: true } => format!("maxmemory-policy is {policy}"),
+            Risk::Evicts { policy, is_limit_known: false } => format!(
+                "maxmemory-policy is {policy}, and INFO does not contain maxmemory, so the server may evict locks"
+            ),
+            Risk::Garnet => Refusal::Garnet.to_string(),
+            Risk::NotDurable { why } => format!("appendfsync_always is ignored: {why}"),
+        }
+    }
+
+    pub(crate) fn advice(&self) -> &'static str {
+        match self {
+            Risk::DropsWrites => DROPPED_WRITES_REMEDY,
+            Risk::Evicts { .. } => EVICTION_REMEDY,
+            Risk::Garnet => {
+                "start it with --lua-transaction-mode, or two clients can hold the same lock; it never votes \
+                 for fenced locks and elections"
+            }
+            Risk::NotDurable { .. } => "correct this setting of the server, or remove appendfsync_always",
+        }
+    }
+
+    pub(crate) fn log(&self, node: &str) {
+        match self {
+            Risk::DropsWrites => warn!(node, "node {DROPPED_WRITES}: {DROPPED_WRITES_REMEDY}"),
+            Risk::Evicts { policy, .. } => {
+                warn!(node, policy, "node may evict locks that are held: set maxmemory-policy to noeviction");
+            }
+            Risk::Garnet => warn!(
+                node,
+                "node is Garnet: start it with --lua-transaction-mode, or two clients can hold the same lock"
+            ),
+            Risk::NotDurable { why } => {
+                warn!(node, why, "appendfsync_always is ignored: the node may lose locks in a restart");
+            }
+        }
+    }
+}
