@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use crate::api::builder::RedlockBuilder;
+pub use crate::api::diagnose::stored_settings::{SettingsComparison, StoredSettings};
 use crate::api::diagnose::{Finding, NodeDiagnosis};
 use crate::api::lock::handle::LockHandle;
 pub use crate::api::once::name::{parse_job_lock, parse_slot_lock};
@@ -46,6 +47,11 @@ pub fn is_release_unconfirmed(lock: &LockHandle) -> bool {
 /// How this server can lose a held lock: the findings of which the library warns in its log.
 pub fn risks(node: &NodeDiagnosis) -> &[Finding] {
     &node.risks
+}
+
+/// Reads what [`Redlock::reconfigure`] would replace. Changes nothing.
+pub async fn compare_settings(redlock: &Redlock) -> SettingsComparison {
+    SettingsComparison::read(&redlock.client, &redlock.namespace).await
 }
 
 /// Whether one of the addresses is `memory://`.

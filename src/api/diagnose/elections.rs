@@ -30,11 +30,7 @@ pub(crate) enum ElectionState {
 impl ElectionState {
     /// Returns the state of each node, or nothing if no reply shows that the namespace is used for fenced locks. Stores nothing.
     pub(crate) async fn of_all(client: &Client, key: &Key) -> Vec<ElectionState> {
-        let config = client.config();
-        let shared_config = SharedConfig::of(&config.nodes, config.quorum, config.max_ttl);
-        let peek =
-            Command::CheckMarker { key: key.clone(), nonce: Nonce(0), shared_config, intent: Intent::Peek };
-        let round = client.context.ask_all(config, &peek).await;
+        let round = peek_at_markers(client, key).await;
         let has_marker = |answer: &Answer| {
             answer.has_same_settings() || answer.has_other_settings() || *answer == Answer::Foreign
         };
@@ -111,6 +107,15 @@ impl ElectionState {
             ElectionState::Unavailable(why) => format!("cannot vote: {why}"),
         }
     }
+}
+
+/// Asks each node for its marker. Stores nothing.
+pub(super) async fn peek_at_markers(client: &Client, key: &Key) -> Round {
+    let config = client.config();
+    let shared_config = SharedConfig::of(&config.nodes, config.quorum, config.max_ttl);
+    let peek =
+        Command::CheckMarker { key: key.clone(), nonce: Nonce(0), shared_config, intent: Intent::Peek };
+    client.context.ask_all(config, &peek).await
 }
 
 /// Returns whether a new client that gets these answers would let the node vote at once.

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 use redlock_quorum::Redlock;
-use redlock_quorum::internal::printable;
+use redlock_quorum::internal::{SettingsComparison, StoredSettings, compare_settings, printable};
 
 use crate::exit::CommandError;
 use crate::gate::Gate;
@@ -99,13 +99,45 @@ pub(crate) async fn bootstrap(redlock: &Redlock, yes: bool) -> Result<ExitCode, 
 }
 
 pub(crate) async fn reconfigure(redlock: &Redlock, yes: bool) -> Result<ExitCode, CommandError> {
+    let comparison = compare_settings(redlock).await;
+    print_comparison(&comparison);
     let question = "The servers then refuse fenced locks and elections with the old settings. \
                     Are the old clients stopped, or do you follow the steps in docs/operations.md?";
     if !yes && !confirms(question)? {
         return Ok(ExitCode::FAILURE);
     }
     print(format_args!("{:#}", redlock.reconfigure().await?));
+    if has_change(&comparison) {
+        print(
+            "A server with new settings cannot vote for up to max_ttl. After that, check that somebody leads.",
+        );
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Without this, a call from a shell that still has the old settings would look like a success.
+fn print_comparison(comparison: &SettingsComparison) {
+    print(format_args!("new settings: {}", comparison.own));
+    for (node, stored) in &comparison.nodes {
+        match stored {
+            StoredSettings::Same => print(format_args!("{node}: already has these settings")),
+            StoredSettings::Other(settings) => print(format_args!("{node}: has stored {settings}")),
+            StoredSettings::Missing => print(format_args!("{node}: has no settings, or has restarted")),
+            StoredSettings::Unreadable(reason) => print(format_args!("{node}: cannot be read: {reason}")),
+        }
+    }
+    if !has_change(comparison) {
+        let has_read_all = comparison.nodes.iter().all(|(_, stored)| *stored == StoredSettings::Same);
+        let scope = if has_read_all { "" } else { " on the servers that were read" };
+        print(format_args!("nothing changes{scope}. Does this shell have the new nodes and max_ttl?"));
+    }
+}
+
+fn has_change(comparison: &SettingsComparison) -> bool {
+    comparison
+        .nodes
+        .iter()
+        .any(|(_, stored)| matches!(stored, StoredSettings::Other(_) | StoredSettings::Missing))
 }
 
 /// Asks a question on the terminal.
