@@ -1,13 +1,20 @@
 //! Finds the slot of a job: from the time for `--every`, or from the name of its lock.
 
+use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use redlock_quorum::internal::{parse_slot_lock, slot_number};
+use jiff::tz::TimeZone;
+use redlock_quorum::internal::{parse_slot_lock, printable, slot_number};
 use redlock_quorum::{InspectError, Inspection, JobStatus, OnceJob, Redlock};
+
+use crate::messages::warn;
 
 /// Schedules with longer periods use the local time. They would be skipped on the day on which the clocks are changed, if their
 /// periods were counted in UTC.
 pub(crate) const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
+
+/// Common values of `TZ` for which the fallback to UTC is right.
+const UTC_ALIASES: [&str; 4] = ["UTC", "Etc/UTC", "GMT", "Etc/GMT"];
 
 /// Returns the slot of `--every` at this moment.
 pub(crate) fn period_number(period: Duration) -> u128 {
@@ -15,11 +22,26 @@ pub(crate) fn period_number(period: Duration) -> u128 {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         return slot_number(since_1970, period);
     }
+    static ZONE_CHECK: Once = Once::new();
+    ZONE_CHECK.call_once(warn_of_unknown_zone);
     let now = jiff::ZonedDateTime::now();
     let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
     // Local periods have whole seconds. This is part of the data format.
     let period = Duration::from_secs(period.as_secs());
     slot_number(Duration::from_secs(local_seconds.unsigned_abs()), period)
+}
+
+/// Bundled time zones would avoid this problem, but would shift the slots of existing jobs.
+fn warn_of_unknown_zone() {
+    let Some(zone) = std::env::var_os("TZ") else { return };
+    let zone = zone.to_string_lossy();
+    if TimeZone::try_system().is_err() && !UTC_ALIASES.contains(&zone.trim_start_matches(':')) {
+        warn(format_args!(
+            "TZ is {}, but this time zone was not found, so --every counts in UTC. A machine that finds it \
+             can run the job a second time: install tzdata, or correct TZ",
+            printable(&zone)
+        ));
+    }
 }
 
 /// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`.

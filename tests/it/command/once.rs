@@ -24,6 +24,28 @@ async fn daily_job_runs_once_for_each_local_date() {
     }
 }
 
+#[tokio::test]
+async fn unknown_time_zone_warns_if_the_slot_depends_on_it() {
+    let cluster = Cluster::start(1).await;
+    for (zone, arguments, warnings) in [
+        ("No/Where", "once a --every 1d -- true", 1),
+        ("No/Where", "status a --every 1d", 1),
+        ("No/Where", "once b --every 1h -- true", 0),
+        ("No/Where", "once c --slot 1 -- true", 0),
+        ("AAA-12", "once d --every 1d -- true", 0),
+        ("Etc/UTC", "once e --every 1d -- true", 0),
+        ("", "once f --every 1d -- true", 0),
+    ] {
+        let mut command = redlock(&cluster);
+        // This folder has no time zones.
+        command.env("TZDIR", cluster.servers[0].directory()).env("TZ", zone).args(arguments.split(' '));
+        let output = on_thread(move || command.output()).await.expect("started");
+        assert!(output.status.success(), "{output:?}");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(said.matches(&format!("TZ is {zone}")).count(), warnings, "{arguments}: {said}");
+    }
+}
+
 /// The run of another slot takes longer than its period.
 #[tokio::test]
 async fn job_without_overlap_is_skipped_while_an_earlier_run_continues() {
