@@ -3,13 +3,15 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use harness::{Cluster, PROMPT, SHORT_TTL};
 use redlock_quorum::blocking::{AnyLock, Guard, Redlock};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Finished, LeaderChange, Once, Role, RunError, Skipped};
 use tokio::task::spawn_blocking;
+
+use crate::common::new_runtime;
 
 /// No thread runs a tokio runtime here.
 #[test]
@@ -250,4 +252,92 @@ fn one_function_of_a_thread_runs_under_any_kind_of_lock() {
     ];
     let has_token = |lock: AnyLock| lock.run(|guard| guard.handle().fencing_token().is_some()).expect("free");
     assert_eq!(locks.map(has_token), [false, true, false, false]);
+}
+
+#[test]
+fn guard_of_a_thread_reports_its_real_validity() {
+    let redlock =
+        MemoryNodes::new(1).builder().max_ttl(PROMPT * 4).connect_blocking().expect("in-memory nodes");
+    let guard = redlock.mutex("a").ttl(PROMPT).acquire().expect("free");
+    assert!(guard.remaining() <= PROMPT);
+    assert!(guard.ensure_valid_for(PROMPT * 3).is_err());
+    guard.extend(PROMPT * 4).expect("held");
+    assert!(guard.ensure_valid_for(PROMPT * 3).is_ok());
+}
+
+#[test]
+fn calls_of_a_thread_fail_if_their_lock_is_gone() {
+    let nodes = MemoryNodes::new(1);
+    let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
+    let guard = redlock.mutex("a").acquire().expect("free");
+    let fenced = redlock.fenced_mutex("b").acquire().expect("free");
+    let leadership = redlock.election("c").campaign().expect("elected");
+    for resource in ["a", "b", "c"] {
+        nodes.lose(resource);
+    }
+    assert!(guard.extend(Duration::from_secs(10)).is_err());
+    assert!(guard.release().is_err());
+    assert!(fenced.release().is_err());
+    assert!(leadership.resign().is_err());
+    assert_eq!(redlock.election("d").run_to_end(|_| nodes.lose("d")).expect("elected"), Finished::Lost(()));
+}
+
+/// Guarantee: Time to stop
+#[test]
+fn thread_is_told_to_stop_at_the_same_time_as_its_handle() {
+    let nodes = MemoryNodes::new(1);
+    let redlock = nodes.builder().max_ttl(SHORT_TTL).connect_blocking().expect("in-memory nodes");
+    let guard = redlock.mutex("a").acquire().expect("free");
+    let leadership = redlock.election("b").campaign().expect("elected");
+    assert!(leadership.remaining() <= SHORT_TTL);
+    nodes.stop(0);
+    new_runtime().block_on(async {
+        tokio::join!(
+            async {
+                guard.handle().lost().await;
+                assert!(guard.is_lost());
+            },
+            async {
+                leadership.handle().lost().await;
+                assert!(leadership.is_lost() && !leadership.is_leader());
+            }
+        );
+    });
+}
+
+/// Guarantee: Time to stop
+#[test]
+fn thread_that_tries_to_lead_during_a_shutdown_keeps_its_keys() {
+    let nodes = MemoryNodes::new(1);
+    let redlock = nodes.builder().max_ttl(PROMPT).ttl(PROMPT).connect_blocking().expect("in-memory nodes");
+    let led = redlock.election("a").try_run(|_| redlock.shutdown(Duration::ZERO));
+    assert!(matches!(led, Err(RunError::Lost)), "{led:?}");
+    assert!(nodes.keys(0).contains(&"redlock:a".to_owned()), "{:?}", nodes.keys(0));
+}
+
+/// The process may end after the drop.
+#[test]
+fn dropped_leadership_of_a_thread_waits_for_its_release() {
+    const DELAY: Duration = Duration::from_millis(100);
+    let nodes = MemoryNodes::new(1);
+    let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
+    let leadership = redlock.election("a").campaign().expect("elected");
+    nodes.delay(0, DELAY);
+    let start = Instant::now();
+    drop(leadership);
+    assert!(start.elapsed() >= DELAY);
+}
+
+#[test]
+fn job_of_a_thread_follows_its_settings() {
+    const LIMIT: Duration = Duration::from_secs(8);
+    let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("in-memory nodes");
+    let job = |slot| redlock.once("pay").slot(slot).at_most_once().no_overlap().hold_at_most(LIMIT);
+    let failed = job("1").run(|lock| {
+        assert!(lock.remaining() <= LIMIT);
+        assert_eq!(job("2").run(|_| ()).expect("a majority"), Once::Skipped(Skipped::Running));
+        Err::<(), _>("declined")
+    });
+    assert_eq!(failed.expect("a majority"), Once::Ran(Err("declined")));
+    assert_eq!(job("1").run(|_| ()).expect("a majority"), Once::Skipped(Skipped::Done));
 }

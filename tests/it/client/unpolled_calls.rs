@@ -128,3 +128,20 @@ async fn unpolled_call_tries_again_within_its_timeout() {
         nodes.assert_nothing_left();
     }
 }
+
+/// A reconnect makes all holders restore their keys, but this winner is not yet registered as a holder.
+#[tokio::test(start_paused = true)]
+async fn key_lost_between_the_win_and_the_next_poll_is_restored() {
+    let nodes = MemoryNodes::like_production(3, 1);
+    for node in 0..3 {
+        nodes.delay(node, ms(1));
+    }
+    let mut call = pin!(nodes.redlock().mutex("a").acquire());
+    assert!(poll!(&mut call).is_pending());
+    sleep(ms(5)).await;
+    nodes.restart_empty(0);
+    sleep(ms(5)).await;
+    let _guard = call.await.expect("won");
+    sleep(ms(10)).await;
+    assert_eq!(nodes.keys(0), ["redlock:a"]);
+}

@@ -69,3 +69,20 @@ async fn record_forgotten_during_the_run_stays_deleted() {
     assert_eq!(ran.await.expect("a quorum"), Once::Ran(()));
     nodes.assert_nothing_left();
 }
+
+/// Only the holder of the lock knows that no other call writes a new record meanwhile.
+#[tokio::test(start_paused = true)]
+async fn call_without_the_lock_extends_a_record_but_restores_none() {
+    let nodes = MemoryNodes::new(3);
+    let job = nodes.redlock().once("migrate").slot("v42");
+    assert!(runs(job.clone()).await);
+    nodes.restart_empty(0);
+    // The record lives for seven days after the last call.
+    for _ in 0..2 {
+        sleep(4 * 24 * HOUR).await;
+        nodes.hold("once:migrate:v42", MINUTE);
+        assert!(!runs(job.clone()).await);
+        assert_eq!(nodes.keys(0), ["redlock:once:migrate:v42"]);
+    }
+    assert!(job.inspect().await.expect("a quorum").is_done());
+}

@@ -100,3 +100,13 @@ async fn job_that_does_not_start_ends_one_round_after_its_timeout() {
         }
     }
 }
+
+/// The lock, the read and the write of the record take 150 ms each.
+#[tokio::test(start_paused = true)]
+async fn job_whose_lock_ends_while_it_is_recorded_does_not_start() {
+    let nodes = MemoryNodes::new(1);
+    nodes.delay(0, ms(150));
+    let job = nodes.redlock().once("pay").slot("1").at_most_once().hold_at_most(ms(375));
+    let result = job.run_to_end(async |_| ()).await;
+    assert!(matches!(result, Err(RunError::Lost)), "{result:?}");
+}

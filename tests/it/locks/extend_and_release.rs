@@ -396,3 +396,16 @@ async fn short_extensions_of_each_kind_keep_the_lock_renewed() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_extensions_each_get_their_own_result() {
+    let nodes = MemoryNodes::new(1);
+    let guard = acquired(nodes.redlock().mutex("a").ttl(secs(2)).renewal(Renewal::Never)).await;
+    nodes.delay(0, ms(100));
+    let mut first = Box::pin(guard.extend(secs(3)));
+    assert!(futures::poll!(&mut first).is_pending());
+    sleep(ms(200)).await;
+    nodes.stall(0);
+    assert!(guard.extend(secs(9)).await.is_err(), "no node has answered");
+    promptly(first).await.expect("answered before the stall");
+}

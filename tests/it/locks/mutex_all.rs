@@ -295,3 +295,26 @@ async fn free_set_takes_one_write_to_each_node() {
     }
     cluster.assert_nothing_left().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn set_takes_a_lock_again_that_it_lost_while_waiting() {
+    let nodes = MemoryNodes::new(3);
+    let other = nodes.redlock();
+    let second = other.mutex("b").acquire().await.expect("free");
+    let set = tokio::spawn(nodes.redlock().mutex_all(["a", "b"]).acquire());
+    sleep(Duration::from_secs(1)).await;
+    nodes.lose("a");
+    sleep(Duration::from_secs(5)).await;
+    drop(second);
+    let _set = set.await.expect("no panic").expect("its turn");
+    assert!(other.mutex("a").try_acquire().await.expect("a quorum").is_none(), "two holders");
+}
+
+#[tokio::test(start_paused = true)]
+async fn try_of_a_set_fails_if_its_first_lock_has_ended() {
+    let nodes = MemoryNodes::new(1);
+    nodes.delay(0, Duration::from_millis(160));
+    let set = nodes.redlock().mutex_all(["a", "b"]).hold_at_most(Duration::from_millis(300));
+    let result = set.try_acquire().await;
+    assert!(matches!(result, Err(AcquireError::TooLate(_))), "{result:?}");
+}

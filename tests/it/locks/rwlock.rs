@@ -438,3 +438,11 @@ async fn blocking_readers_exclude_writers() {
     });
     promptly(test).await.expect("no panic");
 }
+
+#[tokio::test(start_paused = true)]
+async fn hold_at_least_of_a_writer_does_not_keep_its_gate() {
+    let nodes = MemoryNodes::new(1);
+    let writer = nodes.redlock().rwlock("a").write().hold_at_least(Duration::from_secs(5));
+    writer.run(async |_| ()).await.expect("free");
+    assert_eq!(nodes.keys(0), ["redlock:a"]);
+}

@@ -578,3 +578,19 @@ async fn server_that_refuses_batches_gets_one_command_for_each_permit() {
         cluster.assert_nothing_left().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiter_with_fewer_permits_inherits_no_claim_for_another() {
+    let nodes = MemoryNodes::new(1);
+    nodes.hold("semaphore:a:1", Duration::from_secs(60));
+    nodes.hold("semaphore:a:2", Duration::from_secs(3));
+    let redlock = nodes.redlock();
+    let acquire =
+        |permits, seconds| timeout(Duration::from_secs(seconds), redlock.semaphore("a", permits).acquire());
+    let (of_two, of_one) = join(acquire(2, 1), async {
+        sleep(Duration::from_millis(500)).await;
+        acquire(1, 6).await
+    })
+    .await;
+    assert!(of_two.is_err() && of_one.is_err(), "{of_one:?}");
+}

@@ -493,3 +493,7 @@ mod tests {
         }
     }
 }
+
+#[cfg(all(test, unix))]
+#[path = "safety_tests.rs"]
+mod safety_tests;

@@ -110,3 +110,23 @@ impl Link {
         Ok(Some(Promotion { age: Duration::from_millis(age), epoch }))
     }
 }
+
+#[cfg(all(test, unix))]
+impl Link {
+    /// A link without a handshake, for a test that plays the server.
+    pub(crate) fn over(connection: Connection, target: Target, info: ServerInfo) -> Self {
+        Link {
+            connection,
+            route: None,
+            only_call: None,
+            tracks_keys: false,
+            notifies: Ok(()),
+            may_use_wait_lists: true,
+            forbidden_wait_lists: Vec::new(),
+            info,
+            target,
+            promotion: None,
+            settled_at: None,
+        }
+    }
+}
