@@ -1,9 +1,9 @@
 //! Injects faults into two real processes of a service with a leader. Needs Unix, `redis-server` 6.2 or
 //! later, and the crate `redis`.
 //!
-//! Copy this file to your `tests` folder, and adapt the first three functions. The leader must write about
-//! every 50 ms, or an overlap can fall between two writes. No supervisor restarts a replica that exits.
-//! Each test needs both replicas to lead after a fault, or one could hide that the other has given up.
+//! Copy this file to your `tests` folder, and adapt `LOCK_KEY` and the first three functions. The leader must
+//! write about every 50 ms, or an overlap can fall between two writes. No supervisor restarts a replica that
+//! exits. Each test needs both replicas to lead after a fault, or one could hide that the other has given up.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -12,13 +12,15 @@ use std::process::{Child, Command};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+/// The key of the election: its namespace and its name.
+const LOCK_KEY: &str = "redlock:journal";
 const NODES: &[&str] = &["node1", "node2", "node3"];
 /// A partitioned leader has a third of this time to stop, so one step of its work must be shorter.
 const LEASE: Duration = Duration::from_secs(3);
 /// The limit of a wait. Only a failing test reaches it.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The command for replica 0 or 1. No fault hits the server `store`. Files belong in `system.folder`.
+/// The command for replica 0 or 1. Files belong in `system.folder`.
 fn service(system: &System, replica: usize) -> Command {
     let lease = format!("{}ms", system.lease.as_millis());
     let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
@@ -62,21 +64,38 @@ fn crashed_leader_is_replaced() {
 }
 
 #[test]
-fn paused_leader_is_fenced() {
+fn paused_leader_is_replaced() {
     let system = System::start("pause", LEASE);
-    for round in 1..=10 {
+    for _ in 0..2 {
         let (leader, follower) = system.wait_for_leader();
         system.signal(leader, "STOP");
         system.wait_for_write(follower, TIMEOUT);
         system.signal(leader, "CONT");
         sleep(LEASE / 3); // time for a late write
         system.assert_fenced();
-        if round >= 3 && rejected_writes(&system) > 0 {
-            return; // a pause has fallen between the leader's check and its write
-        }
     }
-    // The test runner would hide `eprintln!`.
-    let _ = writeln!(std::io::stderr(), "warning: no late write was seen, so fencing is untested");
+}
+
+/// A pause rarely falls between the leader's check and its write. But a partitioned leader cannot learn that
+/// its key was deleted, so it always writes late.
+#[test]
+fn late_write_is_rejected() {
+    // With a longer lease, the leader still writes when the follower takes over, even on a busy machine.
+    let system = System::start("fencing", LEASE * 3);
+    let (leader, follower) = system.wait_for_leader();
+    system.partition(leader);
+    system.delete_lock();
+    system.wait_for_write(follower, TIMEOUT);
+    wait_until("the store rejects a late write", TIMEOUT, || {
+        system.assert_fenced();
+        rejected_writes(&system) > 0
+    });
+
+    // The rejection must not end the campaign.
+    system.reconnect(leader);
+    system.signal(follower, "TERM");
+    system.wait_for_write(leader, TIMEOUT);
+    system.assert_fenced();
 }
 
 #[test]
@@ -84,13 +103,36 @@ fn partitioned_leader_stops_before_the_next_starts() {
     let system = System::start("partition", LEASE);
     for _ in 0..2 {
         let (leader, follower) = system.wait_for_leader();
-        system.on_all_nodes(&format!("ACL SETUSER r{leader} off"));
-        system.on_all_nodes(&format!("CLIENT KILL USER r{leader}"));
+        system.partition(leader);
         system.wait_for_write(follower, TIMEOUT);
         sleep(LEASE / 3); // time for a late write
         system.assert_no_overlap();
-        system.on_all_nodes(&format!("ACL SETUSER r{leader} on"));
+        system.reconnect(leader);
     }
+}
+
+#[test]
+fn work_continues_without_the_first_node() {
+    let mut system = System::start("minority", LEASE);
+    system.wait_for_leader();
+    system.note("the first node is killed");
+    system.nodes.remove(0);
+    sleep(LEASE); // any lease from before has ended
+    system.assert_both_can_lead();
+    system.assert_no_overlap();
+}
+
+/// If your service does not write to the server `store`, stop and start your own store here.
+#[test]
+fn work_resumes_after_errors_of_the_store() {
+    let mut system = System::start("store", LEASE);
+    system.wait_for_leader();
+    system.note("the store is killed");
+    system.store = None;
+    sleep(LEASE / 3); // time for a failed write
+    system.store = Some(system.start_server("store"));
+    system.assert_both_can_lead();
+    system.assert_fenced();
 }
 
 #[test]
@@ -105,9 +147,7 @@ fn work_stops_in_an_outage_and_resumes() {
     assert_eq!(accepted_writes(&system).len(), writes, "the work continues without a lease");
 
     system.start_nodes();
-    let (leader, follower) = system.wait_for_leader();
-    system.signal(leader, "KILL");
-    system.wait_for_write(follower, TIMEOUT);
+    system.assert_both_can_lead();
     system.assert_no_overlap();
 }
 
@@ -196,6 +236,25 @@ impl System {
         assert!(Command::new("sh").args(["-c", &kill]).status().expect("a shell").success());
     }
 
+    fn partition(&self, replica: usize) {
+        self.on_all_nodes(&format!("ACL SETUSER r{replica} off"));
+        self.on_all_nodes(&format!("CLIENT KILL USER r{replica}"));
+    }
+
+    fn reconnect(&self, replica: usize) {
+        self.on_all_nodes(&format!("ACL SETUSER r{replica} on"));
+    }
+
+    fn delete_lock(&self) {
+        let command = format!("DEL {LOCK_KEY}");
+        self.note(&command);
+        let deleted = NODES.iter().map(|node| self.query::<usize>(node, &command).expect("a running node"));
+        assert!(
+            deleted.sum::<usize>() > 0,
+            "no node has {LOCK_KEY}: set LOCK_KEY to the key of your election"
+        );
+    }
+
     fn on_all_nodes(&self, command: &str) {
         self.note(command);
         for node in NODES {
@@ -231,6 +290,14 @@ impl System {
         let before = accepted_writes(self).len();
         let has_written = || accepted_writes(self)[before..].iter().any(|entry| entry.replica == replica);
         wait_until(&format!("replica {replica} takes over"), limit, has_written);
+    }
+
+    /// Waits for a leader, kills it, and waits for the other replica.
+    #[track_caller]
+    fn assert_both_can_lead(&self) {
+        let (leader, follower) = self.wait_for_leader();
+        self.signal(leader, "KILL");
+        self.wait_for_write(follower, TIMEOUT);
     }
 
     /// Terms never decrease, and each has one writer.
