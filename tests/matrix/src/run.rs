@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use crate::cells::{Cell, Deployment, Event};
 use crate::clients::Clients;
+use crate::events::DOWN;
 use crate::readers::Readers;
 use crate::servers::{Servers, Traffic};
 use crate::{LOAD, events, shipped, slots};
@@ -46,10 +47,13 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
     if cell.1 != Event::StartWithOneDown {
         clients.tell("measure").await;
     }
-    match &mut servers {
+    let outage = match &mut servers {
         Servers::Shipped(servers) => shipped::cause(cell.1, servers, &mut clients, &mut readers).await,
-        servers => events::cause(cell, servers, &mut clients).await,
-    }
+        servers => {
+            events::cause(cell, servers, &mut clients).await;
+            None
+        }
+    };
     clients.recovery("after the event").await;
     let recovered = servers.counters().await;
     sleep(AFTERWARDS).await;
@@ -58,7 +62,10 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
     let rwlock_holds = readers.progress("at the end").await;
 
     let measurements = clients.ask("measurements").await;
-    assert!(!cell.keeps_locks() || measurements.starts_with("lost 0/0 "), "a lock has ended: {measurements}");
+    if cell.keeps_locks() && !measurements.starts_with("lost 0/0 ") {
+        let outage = outage.map(|real| format!(" after an outage of {real:.1?} (planned: {DOWN:?})"));
+        panic!("a lock has ended{}: {measurements}", outage.unwrap_or_default());
+    }
     let during = bounded(cell, recovered.since(&before), MAX_DURING, "during the event");
     let afterwards = bounded(cell, at_the_end.since(&recovered), MAX_AFTERWARDS, "afterwards");
     let commands = format!("commands {:4}→{:<4}", during.commands, afterwards.commands);

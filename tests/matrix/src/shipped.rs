@@ -1,5 +1,7 @@
 //! The events of the servers in `deploy/redis-cluster`. They only use what its README offers to an operator.
 
+use std::time::{Duration, Instant};
+
 use futures::future::join_all;
 use harness::shipped::{PASSWORD, ShippedServer, nodes};
 use tokio::time::sleep;
@@ -27,26 +29,29 @@ fn has_logged_a_batch(server: &ShippedServer) -> bool {
         .any(|commands| commands.contains("PEXPIREAT") && commands.matches("redlock:Part").count() > 1)
 }
 
+/// Returns the outage, if the event stops a majority. On a busy machine, it is much longer than [`DOWN`].
 pub(crate) async fn cause(
     event: Event,
     servers: &mut [ShippedServer],
     clients: &mut Clients,
     readers: &mut Readers,
-) {
+) -> Option<Duration> {
     match event {
-        Event::RollingRestart => restart_in_turn(servers).await,
-        Event::MajorityRestart => {
-            let majority = &mut servers[1..];
-            join_all(majority.iter_mut().map(ShippedServer::shut_down)).await;
-            start_together(majority).await;
+        Event::RollingRestart => {
+            restart_in_turn(servers).await;
+            None
         }
-        Event::DurableRestart => crash(servers).await,
+        Event::MajorityRestart => Some(restart_together(&mut servers[1..]).await),
+        Event::DurableRestart => Some(crash(servers).await),
         // Only a restart reads the rewritten log.
         Event::LogRewrite => {
             join_all(servers.iter().map(next_rewrite)).await;
-            crash(servers).await;
+            Some(crash(servers).await)
         }
-        Event::PasswordRotation => rotate_password(servers, clients, readers).await,
+        Event::PasswordRotation => {
+            rotate_password(servers, clients, readers).await;
+            None
+        }
         _ => unreachable!("{event:?} does not apply to the shipped servers"),
     }
 }
@@ -59,11 +64,20 @@ async fn restart_in_turn(servers: &mut [ShippedServer]) {
     }
 }
 
-async fn crash(servers: &mut [ShippedServer]) {
+async fn restart_together(servers: &mut [ShippedServer]) -> Duration {
+    let stopped = Instant::now();
+    join_all(servers.iter_mut().map(ShippedServer::shut_down)).await;
+    start_together(servers).await;
+    stopped.elapsed()
+}
+
+async fn crash(servers: &mut [ShippedServer]) -> Duration {
+    let stopped = Instant::now();
     for server in &mut *servers {
         server.kill();
     }
     start_together(servers).await;
+    stopped.elapsed()
 }
 
 async fn start_together(servers: &mut [ShippedServer]) {
