@@ -317,14 +317,18 @@ fn thread_that_tries_to_lead_during_a_shutdown_keeps_its_keys() {
 
 /// The process may end after the drop.
 #[test]
-fn dropped_leadership_of_a_thread_waits_for_its_release() {
+fn drop_on_a_thread_waits_for_the_release() {
     const DELAY: Duration = Duration::from_millis(100);
     let nodes = MemoryNodes::new(1);
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let leadership = redlock.election("a").campaign().expect("elected");
+    let guard = redlock.mutex("b").acquire().expect("free");
     nodes.delay(0, DELAY);
     let start = Instant::now();
     drop(leadership);
+    assert!(start.elapsed() >= DELAY);
+    let start = Instant::now();
+    drop(guard);
     assert!(start.elapsed() >= DELAY);
 }
 
