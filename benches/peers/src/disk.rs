@@ -20,8 +20,6 @@ pub enum Persistence {
 }
 
 impl Persistence {
-    pub const ALL: [Persistence; 3] = [Persistence::Off, Persistence::EverySecond, Persistence::Always];
-
     pub fn cell(self) -> &'static str {
         match self {
             Persistence::Off => "none",

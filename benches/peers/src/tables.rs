@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::disk::{Persistence, time_flushes};
-use crate::figures::{Turn, failures, longest_wait, median, median_rate, percentile_99};
+use crate::figures::{Turn, failures, longest_wait, median, median_rate, percentile_99, quartiles};
 use crate::library::redlock;
 use crate::measure::{Case, Load};
 use crate::network::{Health, Layout, Network};
@@ -20,6 +20,11 @@ const FAST_NETWORK: Option<Duration> = Some(Duration::from_micros(500));
 /// Fenced locks need the same servers in all rows.
 const CONTENDED: Layout = Layout { round_trip: SLOW_NETWORK, servers: 3, health: Health::Healthy };
 const HOLD: Duration = Duration::from_millis(10);
+
+/// On loopback, the speed of the machine decides, and it changes within seconds. So a ratio compares many pairs of
+/// short turns.
+const PAIRS: usize = 31;
+const SHORT_TURN: Duration = Duration::from_millis(150);
 
 /// The default of rslock, in microseconds. That of redsync is similar.
 const DEFAULT_BACKOFF: u64 = 200_000;
@@ -199,29 +204,34 @@ async fn contention_cells(case: Case, network: &mut Network) -> Result<Vec<Strin
 }
 
 fn loopback_cases() -> Vec<Case> {
-    let case = |servers, load| Case::new(Layout::loopback(servers), load, Duration::from_millis(500));
-    let free = [(1, 1), (1, 2), (1, 8), (1, 64), (3, 1), (3, 64)];
-    let mut cases = Vec::from(free.map(|(servers, callers)| case(servers, Load::Free { callers })));
-    cases.extend([2, 64].map(|processes| case(3, Load::Contended { processes, hold: Duration::ZERO })));
+    let mut cases = Vec::new();
+    for (servers, callers) in [(1, 1), (1, 2), (1, 8), (1, 64), (3, 1), (3, 64)] {
+        cases.push(Case::new(Layout::loopback(servers), Load::Free { callers }, SHORT_TURN));
+    }
+    for processes in [2, 64] {
+        // The turn must outlast the backoff of rslock.
+        let load = Load::Contended { processes, hold: Duration::ZERO };
+        cases.push(Case::new(Layout::loopback(3), load, Duration::from_millis(400)));
+    }
     cases
 }
 
 async fn loopback_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
     // Without a network, Nagle's algorithm can save more than it costs.
     let rslock = |nodelay| Peer::Rslock { nodelay, max_backoff: DEFAULT_BACKOFF };
-    let [ours, rslock @ ..] = case.rounds(network, 5, [Peer::Mutex, rslock(true), rslock(false)]).await?;
+    let [ours, rslock @ ..] = case.rounds(network, PAIRS, [Peer::Mutex, rslock(true), rslock(false)]).await?;
     let rslock = better(rslock, median_rate);
     Ok(vec![rate_and_wait(&ours), rate_and_wait(&rslock), ratio(&ours, &rslock)])
 }
 
 fn process_cases() -> Vec<Case> {
-    let case = |callers| Case::new(Layout::loopback(1), Load::Shared { callers }, Duration::from_secs(1));
+    let case = |callers| Case::new(Layout::loopback(1), Load::Shared { callers }, SHORT_TURN);
     vec![case(2), case(10)]
 }
 
 async fn process_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
     let [ours, others @ ..] =
-        case.rounds(network, 5, [Peer::Mutex, Peer::Rueidislock, Peer::Redislock]).await?;
+        case.rounds(network, PAIRS, [Peer::Mutex, Peer::Rueidislock, Peer::Redislock]).await?;
     let mut cells = vec![rate_and_wait(&ours)];
     for other in others {
         cells.extend([rate_and_wait(&other), ratio(&ours, &other)]);
@@ -232,9 +242,10 @@ async fn process_cells(case: Case, network: &mut Network) -> Result<Vec<String>>
 fn persistence_cases() -> Vec<Case> {
     let mut cases = Vec::new();
     for (servers, callers) in [(1, 1), (1, 64), (3, 1), (3, 64)] {
-        // A shorter turn could miss the flush of `everysec`.
-        let case = Case::new(Layout::loopback(servers), Load::Free { callers }, Duration::from_secs(1));
-        cases.extend(Persistence::ALL.map(|persistence| Case { persistence, ..case }));
+        let case = Case::new(Layout::loopback(servers), Load::Free { callers }, SHORT_TURN);
+        for persistence in [Persistence::EverySecond, Persistence::Always] {
+            cases.push(Case { persistence, ..case });
+        }
     }
     cases
 }
@@ -259,7 +270,9 @@ fn rate_and_wait(turns: &[Turn]) -> String {
 }
 
 fn ratio(ours: &[Turn], other: &[Turn]) -> String {
-    short(median_rate(ours) / median_rate(other))
+    let ratios = ours.iter().zip(other).map(|(ours, other)| ours.rate() / other.rate());
+    let [lower, median, upper] = quartiles(ratios).map(short);
+    format!("{median} ({lower} to {upper})")
 }
 
 /// Chooses between two settings of one library.
