@@ -86,7 +86,7 @@ fn late_write_is_rejected() {
     system.partition(leader);
     system.delete_lock();
     system.wait_for_write(follower, TIMEOUT);
-    wait_until("the store rejects a late write", TIMEOUT, || {
+    wait_until("the store rejects a late write, and `rejected_writes` counts it", TIMEOUT, || {
         system.assert_fenced();
         rejected_writes(&system) > 0
     });
@@ -115,7 +115,7 @@ fn partitioned_leader_stops_before_the_next_starts() {
 fn work_continues_without_the_first_node() {
     let mut system = System::start("minority", LEASE);
     system.wait_for_leader();
-    system.note("the first node is killed");
+    system.note("the first node is killed: the service must use all three addresses");
     system.nodes.remove(0);
     sleep(LEASE); // any lease from before has ended
     system.assert_both_can_lead();
