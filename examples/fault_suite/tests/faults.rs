@@ -51,6 +51,7 @@ struct Entry {
     replica: usize,
 }
 
+/// The former leader must be able to lead again after its restart.
 #[test]
 fn crashed_leader_is_replaced() {
     let mut system = System::start("crash", LEASE);
@@ -63,6 +64,7 @@ fn crashed_leader_is_replaced() {
     system.assert_no_overlap();
 }
 
+/// The pause outlasts the lease. The leader must be able to lead again, and the store must accept no stale term.
 #[test]
 fn paused_leader_is_replaced() {
     let system = System::start("pause", LEASE);
@@ -77,7 +79,8 @@ fn paused_leader_is_replaced() {
 }
 
 /// A pause rarely falls between the leader's check and its write. But a partitioned leader cannot learn that
-/// its key was deleted, so it always writes late.
+/// its key was deleted, so it always writes late. The store must reject that write, and the former leader must
+/// campaign again.
 #[test]
 fn late_write_is_rejected() {
     // With a longer lease, the leader still writes when the follower takes over, even on a busy machine.
@@ -98,6 +101,7 @@ fn late_write_is_rejected() {
     system.assert_fenced();
 }
 
+/// The partition disables the replica's Redis user on all lock servers, and closes its connections.
 #[test]
 fn partitioned_leader_stops_before_the_next_starts() {
     let system = System::start("partition", LEASE);
@@ -111,6 +115,7 @@ fn partitioned_leader_stops_before_the_next_starts() {
     }
 }
 
+/// Both replicas must be able to lead while the first of the three lock servers is down.
 #[test]
 fn work_continues_without_the_first_node() {
     let mut system = System::start("minority", LEASE);
@@ -122,6 +127,7 @@ fn work_continues_without_the_first_node() {
     system.assert_no_overlap();
 }
 
+/// The store is down for a second, and no replica may end its campaign at the error.
 /// If your service does not write to the server `store`, stop and start your own store here.
 #[test]
 fn work_resumes_after_errors_of_the_store() {
@@ -135,6 +141,7 @@ fn work_resumes_after_errors_of_the_store() {
     system.assert_fenced();
 }
 
+/// While all lock servers are down, no replica may work after its lease has ended.
 #[test]
 fn work_stops_in_an_outage_and_resumes() {
     let mut system = System::start("outage", LEASE);
@@ -151,6 +158,7 @@ fn work_stops_in_an_outage_and_resumes() {
     system.assert_no_overlap();
 }
 
+/// Each replica gets SIGTERM in turn. The next leader must not have to wait for a lease to expire.
 #[test]
 fn rolling_deployment_does_not_wait_for_a_lease() {
     // A longer lease tells a resignation from an expiry, even on a busy machine.
