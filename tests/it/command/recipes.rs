@@ -117,12 +117,28 @@ async fn recipe_of_a_cron_job_runs_again_after_a_hung_run() {
     assert_eq!(machine.log().pop().as_deref(), Some("sent"));
 }
 
+fn script_with_a_filter() -> String {
+    ["set -e", "exec 3> ", "./dump |", "exec 3>&-"].map(recipe).join("\n")
+}
+
+#[tokio::test]
+async fn recipe_of_a_filter_does_not_record_a_failed_dump() {
+    let cluster = Cluster::start(1).await;
+    let machine = Machine(&cluster);
+    let line = format!("redlock once dump --slot a --wait -- bash -c '{}'", script_with_a_filter());
+    machine.install("dump", "exit 3");
+    assert_eq!(output_of(machine.start(&line)).await.status.code(), Some(3));
+    machine.install("dump", "echo rows");
+    all_succeed(vec![machine.start(&line)]).await;
+    assert_eq!(machine.log(), ["dump", "dump"]);
+}
+
 #[tokio::test]
 async fn recipe_of_a_slow_filter_gives_a_whole_archive() {
     let cluster = Cluster::start(1).await;
     let machine = Machine(&cluster);
     machine.install("dump", "echo rows");
-    let script = ["exec 3> ", "./dump |", "exec 3>&-"].map(recipe).join("\n");
+    let script = script_with_a_filter();
     let line =
         format!("redlock run a -- bash -c 'gzip() {{ sleep 3; cat; }}; {script}' && cat dump.gz >> log");
     all_succeed(vec![machine.start(&line)]).await;
