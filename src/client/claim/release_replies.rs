@@ -1,4 +1,4 @@
-//! Counts the replies to the release of a holder, also after its round has timed out.
+//! Counts the replies to the release of a lock, also after its round has timed out.
 
 use crate::protocol::quorum::Quorum;
 use crate::protocol::round::RoundId;

@@ -133,6 +133,25 @@ fn exit_with_an_own_thread_waits_for_gates_and_unused_locks() {
     }
 }
 
+#[test]
+fn busy_own_thread_does_not_shorten_the_wait_for_a_roll_back() {
+    static HANGS: AtomicBool = AtomicBool::new(false);
+    let builder = filtered(&MemoryNodes::new(1), |_| HANGS.load(Ordering::Acquire)).own_thread(true);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let redlock = runtime.block_on(builder.connect()).expect("valid");
+    let earlier = runtime.block_on(redlock.mutex("a").acquire()).expect("free").handle().first;
+    let node_timeout = earlier.config.node_timeout;
+    HANGS.store(true, Ordering::Release);
+    let mut call = Box::pin(redlock.mutex("b").acquire());
+    assert!(runtime.block_on(async { poll!(&mut call) }).is_pending());
+
+    let start = Instant::now();
+    let thread = earlier.context.own_thread.as_ref().expect("an own thread");
+    thread.runtime.spawn(async move { std::thread::sleep(node_timeout) });
+    drop(call);
+    assert!(start.elapsed() >= 2 * node_timeout, "{:?}", start.elapsed());
+}
+
 #[tokio::test(start_paused = true)]
 async fn failed_node_is_no_part_of_the_quorum_of_a_release() {
     let nodes = MemoryNodes::new(3);

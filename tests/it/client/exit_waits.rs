@@ -70,6 +70,16 @@ fn drops_with_an_own_thread_wait_once_for_a_hung_server() {
     servers.block_on(cluster.assert_nothing_left());
 }
 
+fn each_kind(redlock: &Redlock) -> [AnyLock; 5] {
+    [
+        redlock.mutex("a").into(),
+        redlock.mutex_all(["b", "c"]).into(),
+        redlock.semaphore("d", 2).into(),
+        redlock.rwlock("e").read().into(),
+        redlock.rwlock("f").write().into(),
+    ]
+}
+
 /// The process ends after the drop of its runtime, and a paused server then discards the release.
 #[test]
 fn exit_with_an_own_thread_outlasts_a_pause_of_writes() {
@@ -77,18 +87,31 @@ fn exit_with_an_own_thread_outlasts_a_pause_of_writes() {
     let cluster = servers.block_on(Cluster::start(1));
     let server = &cluster.servers[0];
     let redlock = servers.block_on(cluster.builder().own_thread(true).connect()).expect("reachable");
-    let locks: [AnyLock; 5] = [
-        redlock.mutex("a").into(),
-        redlock.mutex_all(["b", "c"]).into(),
-        redlock.semaphore("d", 2).into(),
-        redlock.rwlock("e").read().into(),
-        redlock.rwlock("f").write().into(),
-    ];
-    for lock in locks {
+    for lock in each_kind(&redlock) {
         let runtime = Runtime::new().expect("a runtime");
         let guard = runtime.block_on(lock.acquire()).expect("free");
         servers.block_on(server.pause_writes(ms(800)));
         runtime.block_on(async { drop(guard) });
+        drop(runtime);
+        assert_eq!(servers.block_on(server.keys()), [""; 0], "{lock:?}");
+    }
+}
+
+/// Guarantee: Complete roll-back
+#[test]
+fn exit_after_a_dropped_call_outlasts_a_pause_of_writes() {
+    let servers = Runtime::new().expect("a runtime");
+    let cluster = servers.block_on(Cluster::start(1));
+    let server = &cluster.servers[0];
+    let redlock = servers.block_on(cluster.builder().own_thread(true).connect()).expect("reachable");
+    for lock in each_kind(&redlock) {
+        let runtime = new_runtime();
+        let mut call = Box::pin(lock.acquire());
+        let polled = runtime.block_on(async { futures::poll!(&mut call) });
+        // Replies come in order, so the call has won its first key afterwards.
+        runtime.block_on(redlock.mutex("other").inspect()).expect("reachable");
+        servers.block_on(server.pause_writes(ms(800)));
+        runtime.block_on(async { drop((call, polled)) });
         drop(runtime);
         assert_eq!(servers.block_on(server.keys()), [""; 0], "{lock:?}");
     }
