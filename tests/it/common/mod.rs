@@ -105,6 +105,21 @@ pub(crate) async fn type_into(servers: &[Server], lines: &[&str]) {
     }
 }
 
+/// Waits until all nodes have executed the earlier commands of a client.
+pub(crate) async fn all_executed(redlock: &Redlock) {
+    let answered =
+        async || redlock.mutex("-").inspect().await.is_ok_and(|state| state.report().unknown() == 0);
+    until("an answer of every node", answered).await;
+}
+
+/// Connects to all nodes, for a test that counts commands exactly. With the default `node_timeout`, a server that stalls on a busy
+/// machine gets a second connection, whose commands would be counted, too.
+pub(crate) async fn counted_client(builder: RedlockBuilder) -> Redlock {
+    let redlock = connected(builder.node_timeout(PROMPT)).await;
+    all_executed(&redlock).await;
+    redlock
+}
+
 /// Resets the command counters of the servers.
 pub(crate) async fn reset_stats(cluster: &Cluster) {
     type_into(&cluster.servers, &["CONFIG RESETSTAT"]).await;

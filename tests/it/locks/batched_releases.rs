@@ -4,7 +4,7 @@ use futures::future::join_all;
 use harness::{Cluster, SILENT, promptly, until};
 use redlock_quorum::{ReleaseError, Renewal};
 
-use crate::common::acquired;
+use crate::common::{acquired, counted_client};
 
 const NODES: usize = 3;
 
@@ -14,7 +14,7 @@ const NODES: usize = 3;
 #[tokio::test]
 async fn simultaneous_releases_are_sent_as_one_batch() {
     let cluster = Cluster::start_with(NODES, &SILENT).await;
-    let redlock = cluster.redlock().await;
+    let redlock = counted_client(cluster.builder()).await;
     for (forgotten, in_full, by_hash) in [(false, 0, 2), (true, 2, 2), (false, 0, 2)] {
         let guards = join_all((0..100).map(|job| acquired(redlock.mutex(format!("job-{job}"))))).await;
         until("all keys", async || cluster.ours().await.len() == 100 * NODES).await;
@@ -38,7 +38,7 @@ async fn simultaneous_releases_are_sent_as_one_batch() {
 #[tokio::test]
 async fn batched_releases_have_separate_results() {
     let cluster = Cluster::start_with(1, &SILENT).await;
-    let redlock = cluster.redlock().await;
+    let redlock = counted_client(cluster.builder()).await;
     let jobs = ["mine", "list", "taken", "gone", "also-mine"];
     let guards = join_all(jobs.map(|job| acquired(redlock.mutex(job).renewal(Renewal::Never)))).await;
     let server = &cluster.servers[0];

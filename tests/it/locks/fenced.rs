@@ -12,7 +12,7 @@ use redlock_quorum::{
     FencedGuard, FencedMutex, FencingToken, Redlock, RedlockBuilder, Renewal, RestartProtection, WaitBy,
 };
 
-use crate::common::connected;
+use crate::common::{connected, counted_client};
 
 /// The ttl of all locks, and the `max_ttl`.
 pub(super) const TTL: Duration = Duration::from_secs(2);
@@ -223,7 +223,7 @@ async fn tokens_increase_while_nodes_lose_their_data_in_turn() {
 
 /// A client whose locks do not expire during a test.
 async fn patient_client(cluster: &Cluster) -> Redlock {
-    let redlock = connected(cluster.builder().renewal(Renewal::Never)).await;
+    let redlock = counted_client(cluster.builder().renewal(Renewal::Never)).await;
     promptly(redlock.bootstrap()).await.expect("no lock is held, and all nodes are reachable");
     redlock
 }

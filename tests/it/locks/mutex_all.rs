@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use harness::size::sized;
-use harness::{Cluster, SILENT, promptly};
+use harness::{Cluster, SILENT, promptly, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultPlan, MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, ReleaseError, RunError};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{ONE_SEED, in_paused_time, ms, reads, reset_stats, seeds};
+use crate::common::{ONE_SEED, counted_client, in_paused_time, ms, reads, reset_stats, seeds};
 
 #[tokio::test(start_paused = true)]
 async fn set_and_single_lock_exclude_each_other() {
@@ -277,7 +277,7 @@ async fn free_set_takes_one_write_to_each_node() {
     const RESOURCES: usize = 8;
     const TURNS: usize = 50;
     let cluster = Cluster::start_with(3, &SILENT).await;
-    let redlock = cluster.builder().connect().await.expect("all nodes");
+    let redlock = counted_client(cluster.builder()).await;
     let mutex = redlock.mutex_all((0..RESOURCES).map(|number| number.to_string()));
     reset_stats(&cluster).await;
     let before = reads(&cluster).await;
@@ -290,6 +290,7 @@ async fn free_set_takes_one_write_to_each_node() {
         assert!(reads < TURNS * 5 / 2, "{reads} writes for {TURNS} sets: one to acquire and one to release");
     }
     for server in &cluster.servers {
+        until("the last release", async || server.calls("evalsha").await >= TURNS as u64).await;
         assert_eq!(server.calls("set").await, (TURNS * RESOURCES) as u64);
         assert_eq!(server.calls("evalsha").await, TURNS as u64, "one script releases all locks of a set");
     }

@@ -14,7 +14,7 @@ use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, RunError, Semapho
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{ONE_SEED, in_paused_time, ms, reset_stats, seeds};
+use crate::common::{ONE_SEED, counted_client, in_paused_time, ms, reset_stats, seeds};
 
 #[tokio::test(start_paused = true)]
 async fn permits_are_ordinary_locks_of_at_most_n_holders() {
@@ -471,7 +471,7 @@ async fn lost_permit_stops_the_work() {
 async fn free_permit_costs_the_commands_of_a_mutex() {
     const TURNS: u64 = 50;
     let cluster = Cluster::start_with(3, &SILENT).await;
-    let semaphore = cluster.redlock().await.semaphore("a", 10);
+    let semaphore = counted_client(cluster.builder()).await.semaphore("a", 10);
     reset_stats(&cluster).await;
     for _ in 0..TURNS {
         let guard = promptly(semaphore.acquire()).await.expect("free");
@@ -479,6 +479,7 @@ async fn free_permit_costs_the_commands_of_a_mutex() {
     }
     cluster.assert_nothing_left().await;
     for server in &cluster.servers {
+        until("the last release", async || server.calls("evalsha").await >= TURNS).await;
         assert_eq!((server.calls("set").await, server.calls("evalsha").await), (TURNS, TURNS));
         assert_eq!(server.calls("zadd").await, 0, "it joined a wait list");
     }
@@ -499,7 +500,7 @@ async fn last_free_permit_is_found_in_one_call() {
     let cluster = Cluster::start_with(1, &SILENT).await;
     let (server, mut guards) = (&cluster.servers[0], take_all(&cluster, 256).await);
     promptly(guards.remove(0).release()).await.expect("held");
-    let semaphore = cluster.redlock().await.semaphore("a", 256);
+    let semaphore = counted_client(cluster.builder()).await.semaphore("a", 256);
     let commands =
         async || server.info("stats", "total_commands_processed").await.parse::<u64>().expect("a number");
     let before = commands().await;

@@ -256,7 +256,9 @@ async fn releases_refused_as_a_batch_are_sent_one_by_one() {
     ] {
         // The servers do not report changed keys, because that can need extra script calls.
         let cluster = without(1, "client|tracking").await;
-        let redlock = as_locks(&cluster).connect().await.expect("a majority");
+        // A refused release is repeated after the `node_timeout`, and would then be counted again.
+        let redlock =
+            as_locks(&cluster).node_timeout(Duration::from_secs(3)).connect().await.expect("a majority");
         let server = &cluster.servers[0];
         let guards = join_all(["a", "b"].map(|resource| {
             let mutex = redlock.mutex(resource);
