@@ -68,6 +68,10 @@ mod pool;
 mod relocation;
 mod spooler;
 
+// Written for 3c837e5.
+#[cfg(feature = "simulation")]
+mod checkout;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
