@@ -22,7 +22,9 @@ use tokio::time::{Instant as Timer, sleep, sleep_until};
 
 use super::context::{Activity, NodeContext};
 use super::mailbox::{Abandoned, Mailbox};
-use super::pipeline::{CommandPipeline, CommandRequest, NodeRequest, Processed, ReplyReader, Sent};
+use super::pipeline::{
+    CommandPipeline, CommandRequest, LOGGED_OUT, NodeRequest, Processed, ReplyReader, Sent,
+};
 use super::silence::{Silence, wait_until_dead};
 use super::state::ConnectionState;
 use super::transport::connection::BadReply;
@@ -44,6 +46,8 @@ pub(super) enum Ending {
     Lost,
     /// The server did not reply.
     Silent(Silence),
+    /// The server no longer accepts its login.
+    LoggedOut,
     /// The client must not use it any more.
     Unusable(&'static str),
 }
@@ -53,6 +57,7 @@ impl Ending {
         match self {
             Ending::Lost => "connection lost",
             Ending::Silent(_) => "no reply, so the connection was closed",
+            Ending::LoggedOut => LOGGED_OUT.0,
             Ending::Unusable(reason) => reason,
         }
     }
@@ -199,8 +204,10 @@ impl Dispatcher {
                 biased;
                 received = pipeline.link.connection.exchange() => {
                     // The server may have replied before it closed the connection, so process the replies first.
-                    if let Err(BadReply(reason)) = self.process_replies().await {
-                        return Ok(Ending::Unusable(reason));
+                    match self.process_replies().await {
+                        Ok(()) => {}
+                        Err(LOGGED_OUT) => return Ok(Ending::LoggedOut),
+                        Err(BadReply(reason)) => return Ok(Ending::Unusable(reason)),
                     }
                     if received.is_err() {
                         return Ok(Ending::Lost);

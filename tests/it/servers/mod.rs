@@ -5,6 +5,7 @@ mod change_of_master;
 mod cluster;
 mod connecting;
 mod diagnose;
+mod expired_login;
 mod launcher_and_containers;
 mod login;
 mod managed;
