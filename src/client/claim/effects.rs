@@ -1,11 +1,14 @@
 //! What follows an update of a claim, after the unlock. A log subscriber and a metrics recorder are user code: they may block, or use
 //! this client. And a delivery locks a claim, maybe this one.
 
+use std::sync::atomic::Ordering;
+
 use crate::client::claim::results::ToLog;
 use crate::client::claim::{ActiveClaim, Effects, Purpose};
 use crate::node::backend::Observed;
 use crate::protocol::event::{Loss, ReleaseOutcome};
 use crate::protocol::settings::Renewal;
+use crate::protocol::wire::Answer;
 use crate::system::sync::lock;
 
 impl ActiveClaim {
@@ -32,6 +35,22 @@ impl ActiveClaim {
         self.context
             .observe(|| Observed::HoldEnds { hold: self.address(), is_lost: loss.is_some() || is_revoked });
         self.held.get().is_some_and(|held| held.end(loss))
+    }
+
+    /// Warns once per client if a waiter finds a key that outlives `max_ttl`. Restart protection would end before that lock.
+    pub(super) fn log_long_key(&self, reply: &Answer) {
+        let (Answer::Seen(Some(state)) | Answer::OnWaitList(Some(state))) = reply else { return };
+        let max_ttl = self.config.max_ttl;
+        let is_long = state.expires_in.is_none_or(|left| left > self.config.longest_life(max_ttl));
+        if is_long && !self.context.has_logged_long_key.swap(true, Ordering::Relaxed) {
+            warn!(
+                key = ?self.key,
+                expires_in = ?state.expires_in,
+                max_ttl = ?max_ttl.as_duration(),
+                "another client's lock outlives max_ttl, so a restart of a server can give two holders: raise max_ttl, or \
+                 lower the ttl of that client"
+            );
+        }
     }
 
     fn log(&self, to_log: &ToLog) {
