@@ -39,6 +39,19 @@ pub fn start_client(
     builder.start()
 }
 
+/// Completes if the client finds that all servers have just started, and one of them is remote. Returns how
+/// much longer [`RedlockBuilder::connect`] waits for them.
+pub async fn notice_new_servers(redlock: &Redlock) -> Duration {
+    let context = &redlock.client.context;
+    let mut voters = context.voters.subscribe();
+    loop {
+        if let Some(votes_from) = voters.borrow_and_update().new_remote_deployment_votes_from() {
+            return votes_from.since(context.clock.now());
+        }
+        voters.changed().await.expect("the client has the sender");
+    }
+}
+
 /// Whether too few nodes have confirmed the release of this lock, or of one in its set.
 pub fn is_release_unconfirmed(lock: &LockHandle) -> bool {
     lock.locks().any(|lock| lock.is_release_unconfirmed())

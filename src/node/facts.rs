@@ -131,12 +131,17 @@ impl ServerInfo {
     }
 
     /// Returns what restart protection decides from. `None` without a `run_id`.
-    pub(crate) fn for_restart_check(&self, promotion: Option<Promotion>) -> Option<InfoReply> {
+    pub(crate) fn for_restart_check(
+        &self,
+        promotion: Option<Promotion>,
+        is_remote: bool,
+    ) -> Option<InfoReply> {
         Some(InfoReply {
             identity: self.identity()?,
             uptime: self.uptime,
             started_with_data: self.started_with_data,
             started_unavailable: self.started_unavailable,
+            is_remote,
             always_master: self.always_master,
             promotion,
         })

@@ -9,6 +9,7 @@ use crate::exit::CommandError;
 use crate::locked::{once, run};
 use crate::operator::{change, list, status};
 use crate::options::{Options, Verb};
+use crate::voters::connect;
 
 pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> {
     let Options { connection, verb } = options;
@@ -16,7 +17,7 @@ pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> 
         Verb::Run(options) => run::run(&options, &connection).await,
         Verb::Once(options) => once::once(&options, &connection).await,
         Verb::List { prefix, limit, json } => {
-            let redlock = connection.builder()?.read_only().connect().await?;
+            let redlock = connect(connection.builder()?.read_only()).await?;
             let prefix = prefix.unwrap_or_default();
             list::list(&redlock, &connection, prefix.as_bytes(), limit, json).await
         }
@@ -25,7 +26,7 @@ pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> 
                 let builder = connection.builder_without_findings()?.read_only();
                 return status::of_servers(builder, json).await;
             };
-            let redlock = connection.builder()?.read_only().connect().await?;
+            let redlock = connect(connection.builder()?.read_only()).await?;
             match at_most {
                 Some(permits) => status::of_semaphore(&redlock, name.as_bytes(), permits, json).await,
                 None => status::of_lock(&redlock, &connection, name.as_bytes(), &slot, json).await,
@@ -39,11 +40,11 @@ pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> 
             change::release(&redlock, &connection, &name, yes).await
         }
         Verb::Bootstrap { yes } => {
-            let redlock = connection.builder()?.connect().await?;
+            let redlock = connect(connection.builder()?).await?;
             change::bootstrap(&redlock, yes).await
         }
         Verb::Reconfigure { yes } => {
-            let redlock = connection.builder()?.connect().await?;
+            let redlock = connect(connection.builder()?).await?;
             change::reconfigure(&redlock, yes).await
         }
     }

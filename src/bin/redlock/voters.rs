@@ -1,15 +1,50 @@
 //! Tells the user why too few servers can vote, and for how long, and which of them can lose locks.
 
+use std::future::pending;
+use std::io::IsTerminal;
 use std::time::Duration;
 
-use redlock_quorum::internal::risks;
-use redlock_quorum::{Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, Report, Severity};
+use redlock_quorum::internal::{notice_new_servers, risks, start_client};
+use redlock_quorum::{
+    ConnectError, Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, RedlockBuilder, Report,
+    Severity,
+};
 use tokio::time::sleep;
 
 use crate::messages::warn;
 
 /// A moment in which healthy servers connect and reply. Also the backoff between two connects.
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
+
+/// Like [`RedlockBuilder::connect`], but explains a wait for new servers on a terminal.
+pub(crate) async fn connect(builder: RedlockBuilder) -> Result<Redlock, ConnectError> {
+    let (redlock, ready) = start_client(builder)?;
+    beside(ready, explain_new_servers(&redlock, false)).await?;
+    Ok(redlock)
+}
+
+/// Awaits `main`, and runs `explanation` only until then.
+pub(crate) async fn beside<T>(main: impl Future<Output = T>, explanation: impl Future) -> T {
+    let explanation = async {
+        explanation.await;
+        pending().await
+    };
+    tokio::select! {
+        biased;
+        result = main => result,
+        never = explanation => never,
+    }
+}
+
+/// Completes if the client waits for new remote servers. That is normal, so cron must not get a message.
+pub(crate) async fn explain_new_servers(redlock: &Redlock, verbose: bool) {
+    let wait = notice_new_servers(redlock).await;
+    if wait > PAUSE && (verbose || std::io::stderr().is_terminal()) {
+        warn(format_args!(
+            "waits {wait:.1?}, because all servers have just started, and may have lost locks that are still held"
+        ));
+    }
+}
 
 /// Asks the servers. If too few can vote yet, says so, waits for them, and asks once more. Without `INFO`, each new client finds them so.
 pub(crate) async fn ask_voters<T>(ask: impl AsyncFn() -> Result<T, InspectError>) -> Result<T, InspectError> {

@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn server_identity_is_read_from_info() {
-        let read = |fields| of_fields(fields).for_restart_check(None);
+        let read = |fields| of_fields(fields).for_restart_check(None, false);
         let known = |fields| read(fields).expect("it says who it is");
         let master = known("run_id:a master_replid:r uptime_in_seconds:7 role:master second_repl_offset:-1");
         assert_eq!((&*master.identity.run_id, &*master.identity.replication_id), ("a", "r"));

@@ -16,7 +16,7 @@ use crate::protocol::restart_check::Reason;
 use crate::system::clock::{Clock, SystemClock};
 
 /// Only waits that are longer than this are logged.
-const LONG_WAIT: Duration = Duration::from_secs(1);
+pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// The status of a node, as the log shows it.
 #[derive(Default)]

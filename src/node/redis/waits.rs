@@ -113,7 +113,7 @@ mod tests {
             "role:master\r\nmaster_replid:r".to_owned(),
             format!("second_repl_offset:{offset}"),
         ];
-        of_fields(&lines.join(" ")).for_restart_check(None).expect("it says who it is")
+        of_fields(&lines.join(" ")).for_restart_check(None, false).expect("it says who it is")
     }
 
     /// Returns a function that connects one node at a time in seconds, and returns its last wait.
@@ -163,7 +163,7 @@ mod tests {
         ] {
             let info = of_fields(lines);
             assert_eq!(info.missing, missing.map(Missing::Field));
-            let wait = node()(1, info.for_restart_check(None).as_ref(), info.missing);
+            let wait = node()(1, info.for_restart_check(None, false).as_ref(), info.missing);
             let because = missing.map(|field| format!("INFO does not contain {field}, so "));
             assert_eq!(*wait.why, *(because.unwrap_or_default() + expected));
         }

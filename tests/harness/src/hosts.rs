@@ -58,6 +58,11 @@ impl Host {
         ip(&["link", "add", name, "type", "veth", "peer", "name", CARD, "netns", name])?;
         ip(&["addr", "add", &format!("{}/30", self.gateway), "dev", name])?;
         ip(&["link", "set", name, "up"])?;
+        self.configure_card()
+    }
+
+    fn configure_card(&self) -> Result<(), String> {
+        let name = self.name();
         ip(&["-n", name, "addr", "add", &format!("{}/30", self.address), "dev", CARD])?;
         ip(&["-n", name, "link", "set", CARD, "up"])
     }
@@ -79,6 +84,20 @@ impl Host {
     /// Plugs the cable in again.
     pub fn plug_in(&self) {
         done(&["-n", &self.name, "link", "set", CARD, "up"]);
+    }
+
+    /// Replaces the host by a new one with the same name and address, as a scheduler replaces a container. Peers get no
+    /// packet that closes their connections. Processes of the former host continue without a network.
+    pub fn replace(&self) {
+        let (name, parked) = (self.name(), format!("{}x", self.name));
+        self.pull();
+        done(&["-n", name, "link", "set", CARD, "name", &parked]);
+        done(&["-n", name, "link", "set", &parked, "netns", &std::process::id().to_string()]);
+        done(&["netns", "del", name]);
+        done(&["netns", "add", name]);
+        done(&["link", "set", &parked, "netns", name]);
+        done(&["-n", name, "link", "set", &parked, "name", CARD]);
+        self.configure_card().expect("the host was made before");
     }
 
     /// Packets from the host are lost from now on.

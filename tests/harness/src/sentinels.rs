@@ -174,7 +174,7 @@ impl Sentinel {
         more: impl Fn(&Path, u16) -> Vec<String>,
     ) -> Self {
         let settings = [
-            format!("sentinel monitor {MASTER} 127.0.0.1 {} {quorum}", master.port()),
+            format!("sentinel monitor {MASTER} {} {} {quorum}", master.host, master.port()),
             format!("sentinel down-after-milliseconds {MASTER} {}", down_after.as_millis()),
         ];
         Sentinel::start_with(&settings, more).await

@@ -14,6 +14,7 @@ mod partitions;
 mod pending_releases;
 mod progress;
 mod random;
+mod remote_servers;
 mod restart_protection;
 mod slow_nodes;
 mod unavailable_nodes;

@@ -144,6 +144,12 @@ pub fn random_with_young_nodes(seed: u64, most: usize) -> History {
     live(&scope, &mut Seeded::new(seed), most)
 }
 
+/// The same with remote nodes, whose restarts a holder may not notice.
+pub fn random_with_young_remote_nodes(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_young_remote_nodes(seed));
+    live(&scope, &mut Seeded::new(seed), most)
+}
+
 /// Runs a random history in which clients run a job once.
 pub fn random_with_jobs(seed: u64, most: usize) -> History {
     let scope = Arc::new(Scope::drawn_with_jobs(seed));

@@ -10,6 +10,7 @@ use simulator::fault::FaultClass;
 use simulator::history::{
     History, Reached, random, random_in_new_namespace, random_with_failovers, random_with_fences,
     random_with_jobs, random_with_other_settings, random_with_readers, random_with_young_nodes,
+    random_with_young_remote_nodes,
 };
 use simulator::mutant::Mutant;
 
@@ -27,6 +28,7 @@ usage: cargo run -p simulator -- [OPTIONS]
   --readers       let some clients share the lock as readers
   --failovers     let Sentinels replace the masters of nodes
   --young         use nodes that often restart all at once, with the default restart protection
+  --remote        the same with remote nodes, and holders that hear nothing of the restarts
   --mutant NAME   plant a mistake, which must be found, and print that history; `all` plants one after the other
   --show          print the history of the first seed, step by step
   --help          print this text
@@ -59,7 +61,7 @@ fn main() -> ExitCode {
 /// An option, and the history that it runs for a seed and a number of steps.
 type Variant = (&'static str, fn(u64, usize) -> History);
 
-const VARIANTS: [Variant; 7] = [
+const VARIANTS: [Variant; 8] = [
     ("--fences", |seed, steps| random_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS, steps)),
     ("--new", random_in_new_namespace),
     ("--settings", random_with_other_settings),
@@ -67,6 +69,7 @@ const VARIANTS: [Variant; 7] = [
     ("--readers", random_with_readers),
     ("--failovers", random_with_failovers),
     ("--young", random_with_young_nodes),
+    ("--remote", random_with_young_remote_nodes),
 ];
 
 struct Options {

@@ -74,6 +74,8 @@ pub struct Scope {
     /// Whether clients take young nodes for a new deployment although they knew their former processes. They stand for clients that
     /// start after the restart, and for released versions.
     pub overlooks_restarts: bool,
+    /// Whether clients reach the nodes over a network, and not over loopback.
+    pub is_remote: bool,
     /// Whether all notifications to waiters are lost.
     pub messages_are_lost: bool,
     /// The largest number of times that a holder extends its lock itself, or is told that its key may have changed.
@@ -206,6 +208,7 @@ impl Scope {
             forbids_two_holders: true,
             is_prompt: false,
             overlooks_restarts: false,
+            is_remote: false,
             connects_late,
             in_order: false,
             folds: false,
@@ -249,6 +252,17 @@ impl Scope {
         let mut scope = Scope::drawn(seed, &[], None);
         scope.restart_often();
         scope
+    }
+
+    /// The same with remote nodes. A holder that is paused or partitioned hears nothing of their restarts.
+    pub fn drawn_with_young_remote_nodes(seed: u64) -> Scope {
+        let mut scope = Scope::drawn_with_young_nodes(seed);
+        scope.move_nodes_away();
+        scope
+    }
+
+    pub(super) fn move_nodes_away(&mut self) {
+        (self.is_remote, self.is_prompt) = (true, false);
     }
 
     fn restart_often(&mut self) {
@@ -679,6 +693,7 @@ impl Small {
             forbids_two_holders: true,
             is_prompt: false,
             overlooks_restarts: false,
+            is_remote: false,
             connects_late: false,
             in_order: !folds,
             folds,

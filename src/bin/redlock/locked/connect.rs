@@ -1,22 +1,22 @@
 //! Connects to the lock servers for `run` and `once`, within their time limit.
 
-use std::cell::RefCell;
-use std::future::pending;
+use std::cell::{Cell, RefCell};
 use std::io::IsTerminal;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use futures::future::join;
 use redlock_quorum::internal::start_client;
 use redlock_quorum::{ConnectError, Redlock, RedlockBuilder};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::messages::warn;
-use crate::voters::{PAUSE, explain_missing_quorum, time_to_quorum};
+use crate::voters::{PAUSE, beside, explain_missing_quorum, explain_new_servers, time_to_quorum};
 
 /// A server that is being restarted answers again after some seconds. Schedules do not start the program again so soon.
 pub(crate) const CONNECT_FOR: Duration = Duration::from_secs(10);
 
-/// Longer than `connect` waits for new servers. Cron sends a mail for each message.
+/// Longer than `connect` waits for new servers on loopback. Cron sends a mail for each message.
 const CONNECT_SILENTLY_FOR: Duration = Duration::from_secs(4);
 
 /// Even with a shorter time limit, one attempt can take this long. Without it, nothing is known about the servers.
@@ -60,7 +60,7 @@ pub(crate) async fn connect(
 ) -> Result<Redlock, ConnectError> {
     let now = Instant::now();
     let end = match limit {
-        TimeLimit::Once => return attempt(builder, verbose).await,
+        TimeLimit::Once => return attempt(builder, verbose, &Cell::default()).await,
         TimeLimit::Never => return try_until(now + CONNECT_FOR, builder, verbose).await,
         TimeLimit::Until(end) => end,
     };
@@ -75,13 +75,14 @@ pub(crate) async fn connect(
 async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Result<Redlock, ConnectError> {
     let tells_at_once = verbose || std::io::stderr().is_terminal();
     let last_error = RefCell::new(None);
+    let are_servers_new = Cell::new(false);
     let tell = |error: &ConnectError| {
         let left = end.saturating_duration_since(Instant::now());
         warn(format_args!("{error}; tries again for {left:.0?}"));
     };
     let attempts = async {
         loop {
-            match attempt(builder, verbose).await {
+            match attempt(builder, verbose, &are_servers_new).await {
                 Err(error @ ConnectError::NoQuorum { .. }) if Instant::now() + PAUSE < end => {
                     if tells_at_once && last_error.borrow().is_none() {
                         tell(&error);
@@ -98,6 +99,7 @@ async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Res
         return result;
     }
     match &*last_error.borrow() {
+        _ if are_servers_new.get() => {}
         Some(_) if tells_at_once => {}
         Some(error) => tell(error),
         None => warn("still connecting: too few servers have replied or can vote (see redlock status)"),
@@ -105,23 +107,29 @@ async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Res
     attempts.await
 }
 
-/// Also waits until new servers can vote. With `verbose`, explains this wait.
-async fn attempt(builder: &RedlockBuilder, verbose: bool) -> Result<Redlock, ConnectError> {
+/// Also waits until new servers can vote. With `verbose`, explains this wait. Sets `are_servers_new` during the long
+/// wait for remote ones.
+async fn attempt(
+    builder: &RedlockBuilder,
+    verbose: bool,
+    are_servers_new: &Cell<bool>,
+) -> Result<Redlock, ConnectError> {
     let (redlock, ready) = start_client(builder.clone())?;
-    let explain = async {
+    let notice_new_servers = async {
+        explain_new_servers(&redlock, verbose).await;
+        are_servers_new.set(true);
+    };
+    let explain_other_wait = async {
         sleep(PAUSE).await;
-        let diagnosis = redlock.diagnose().await;
-        if time_to_quorum(&diagnosis).is_some() {
-            explain_missing_quorum(&diagnosis);
+        if verbose && !are_servers_new.get() {
+            let diagnosis = redlock.diagnose().await;
+            if time_to_quorum(&diagnosis).is_some() {
+                explain_missing_quorum(&diagnosis);
+            }
         }
-        pending().await
     };
-    let result = tokio::select! {
-        biased;
-        result = ready => result,
-        never = explain, if verbose => never,
-    };
-    result.map(|()| redlock)
+    beside(ready, join(notice_new_servers, explain_other_wait)).await?;
+    Ok(redlock)
 }
 
 #[cfg(test)]

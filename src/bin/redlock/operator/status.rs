@@ -16,7 +16,7 @@ use crate::operator::related::{self, Candidate, Related};
 use crate::settings::ConnectionOptions;
 use crate::slots::{inspect, period_number};
 use crate::values::{period, slot_name};
-use crate::voters::ask_voters;
+use crate::voters::{ask_voters, beside, explain_new_servers};
 
 #[derive(Args)]
 pub(crate) struct SlotQuestion {
@@ -53,7 +53,7 @@ impl SlotQuestion {
 pub(crate) async fn of_servers(builder: RedlockBuilder, as_json: bool) -> Result<ExitCode, CommandError> {
     let (redlock, ready) = start_client(builder)?;
     // The status is most useful if the servers are down.
-    let _ = ready.await;
+    let _ = beside(ready, explain_new_servers(&redlock, false)).await;
     let diagnosis = redlock.diagnose().await;
     if as_json {
         print_json(&diagnosis_as_json(&diagnosis));

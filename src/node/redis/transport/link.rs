@@ -60,6 +60,11 @@ impl Link {
         Ok(())
     }
 
+    /// Returns whether the connection leads over a network, and not to loopback or a Unix socket.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.route.is_some_and(|route| !route.address.ip().to_canonical().is_loopback())
+    }
+
     /// Returns what the client may do with the wait list of a key. `channel` is the one on which it is notified.
     pub(crate) fn wait_list_access<'a>(&self, key: &Key, channel: &'a str) -> WaitListAccess<'a> {
         match self.notifies {

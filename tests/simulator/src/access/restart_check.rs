@@ -3,7 +3,8 @@ use std::hash::{Hash, Hasher};
 impl Voters {
     /// Hashes what the client knows of one node.
     pub fn hash_node<H: Hasher>(&self, node: NodeIndex, hasher: &mut H) {
-        let Voters { protection, has_seen_restart, nodes } = self;
+        // Only `connect` reads `new_remote_deployment`.
+        let Voters { protection, has_seen_restart, new_remote_deployment: _, nodes } = self;
         let may_vote_early = *protection == RestartProtection::Standard && !has_seen_restart;
         (may_vote_early, &nodes[node]).hash(hasher);
     }

@@ -1,0 +1,185 @@
+//! Servers on other hosts. Unlike on loopback, they can vanish without closing their connections, so a new client must
+//! not rely on a former holder to notice an empty restart.
+
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use harness::hosts::Host;
+use harness::proxy::{Direction, Proxy};
+use harness::rewriter::Rewriter;
+use harness::sentinels::{self, Sentinel};
+use harness::{Cluster, PROMPT, Server, promptly, soon, until};
+use redlock_quorum::{AnyLock, Once, Redlock, RedlockBuilder, RestartProtection};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use crate::common::{connected, secs};
+
+/// Less than the default `max_ttl`, because a server is older than the test knows. Far above the wait on loopback.
+const REMOTE_WAIT: Duration = secs(8);
+
+fn host() -> Host {
+    Host::new().expect("a network namespace")
+}
+
+fn by_default(nodes: &str) -> RedlockBuilder {
+    Redlock::builder().nodes(nodes)
+}
+
+/// The first holder need not wait for the new servers.
+async fn first_client(nodes: &str) -> Redlock {
+    connected(by_default(nodes).restart_protection(RestartProtection::Off)).await
+}
+
+async fn replace(host: &Host, server: &mut Server) {
+    host.replace();
+    server.restart_empty().await;
+}
+
+/// For each kind of lock, what a holder has, and what excludes it.
+fn rivals(redlock: &Redlock) -> [(AnyLock, AnyLock); 6] {
+    [
+        (redlock.mutex("a").into(), redlock.mutex("a").into()),
+        (redlock.fenced_mutex("b").into(), redlock.fenced_mutex("b").into()),
+        (redlock.mutex_all(["c", "d"]).into(), redlock.mutex("d").into()),
+        (redlock.semaphore("e", 1).into(), redlock.semaphore("e", 1).into()),
+        (redlock.rwlock("f").read().into(), redlock.rwlock("f").write().into()),
+        (redlock.rwlock("g").write().into(), redlock.rwlock("g").read().into()),
+    ]
+}
+
+/// `former` holds each kind of lock, leads, and runs a job. Right afterwards, `fault` strikes, and a new client with
+/// default settings wants all of them.
+async fn assert_one_holder(former: &Redlock, nodes: &str, fault: impl Future<Output = ()>) {
+    let leadership = promptly(former.election("scheduler").campaign()).await.expect("no other candidate");
+    let guards =
+        join_all(rivals(former).map(async |(held, _)| promptly(held.acquire()).await.expect("free"))).await;
+    let (started, job) = oneshot::channel();
+    tokio::spawn(former.once("report").slot("1").run(async |lock| {
+        let _ = started.send(lock);
+        std::future::pending::<()>().await;
+    }));
+    let job = promptly(job).await.expect("the job runs");
+
+    fault.await;
+    let next = by_default(nodes).connect_lazy().expect("valid settings");
+    let locks = rivals(&next).into_iter().zip(&guards).map(async |((_, wanted), former)| {
+        let _guard = wanted.acquire().await.expect("the former lock ends");
+        assert!(!former.is_valid(), "two holders of {wanted:?}");
+    });
+    let election = async {
+        let successor = next.election("scheduler").campaign().await.expect("the former lease ends");
+        assert!(leadership.is_lost(), "two leaders");
+        assert!(successor.term() > leadership.term());
+    };
+    let rerun = async {
+        let report = async |_| assert!(!job.is_valid(), "the job runs twice at the same time");
+        assert_eq!(next.once("report").slot("1").run(report).await.expect("a quorum"), Once::Ran(()));
+    };
+    soon(PROMPT * 2, join(join_all(locks), join(election, rerun))).await;
+}
+
+/// Guarantee: Restart protection
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn empty_restart_beside_idle_holders_gives_one_holder() {
+    for count in [1, 3] {
+        let hosts: Vec<_> = (0..count).map(|_| host()).collect();
+        let mut cluster = Cluster { servers: join_all(hosts.iter().map(Server::start_on)).await };
+        let nodes = cluster.addresses().join(",");
+        let former = first_client(&nodes).await;
+        let fault = async {
+            join_all(hosts.iter().zip(&mut cluster.servers).map(|(host, server)| replace(host, server)))
+                .await;
+        };
+        assert_one_holder(&former, &nodes, fault).await;
+    }
+}
+
+/// Guarantee: Restart protection
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn empty_restart_beside_partitioned_holders_gives_one_holder() {
+    let host = host();
+    let mut server = Server::start_on(&host).await;
+    let relay = Rewriter::before(&server, &[]).await;
+    let network = Proxy::before(relay.port()).await;
+    let (former, nodes) = (first_client(&network.address()).await, server.address());
+    let fault = async {
+        network.hold(Direction::BOTH);
+        replace(&host, &mut server).await;
+    };
+    assert_one_holder(&former, &nodes, fault).await;
+}
+
+/// Connects to servers of which the last has just started. Each kind of try must succeed right afterwards.
+async fn assert_tries_work_after_connect(builder: RedlockBuilder) {
+    let started = Instant::now();
+    let redlock = connected(builder).await;
+    assert!(started.elapsed() > REMOTE_WAIT, "{:?}", started.elapsed());
+    let (fenced, candidate) = (redlock.fenced_mutex("fenced"), redlock.election("scheduler"));
+    let (guard, leadership) = promptly(join(fenced.try_acquire(), candidate.try_campaign())).await;
+    assert!(guard.expect("all nodes can vote").is_some());
+    assert!(leadership.expect("all nodes can vote").is_some());
+    assert!(promptly(redlock.mutex("plain").try_acquire()).await.expect("a quorum").is_some());
+}
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn connect_waits_for_servers_that_start_one_after_the_other() {
+    let hosts = [host(), host(), host()];
+    let servers = join_all(hosts.iter().zip([0, 2, 4]).map(async |(host, delay)| {
+        sleep(secs(delay)).await;
+        Server::start_on(host).await
+    }));
+    let cluster = Cluster { servers: servers.await };
+    assert_tries_work_after_connect(by_default(&cluster.addresses().join(","))).await;
+}
+
+/// The servers on loopback are a majority, but a new namespace needs the third one, too.
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn connect_waits_for_the_remote_server_of_a_mixed_list() {
+    let host = host();
+    let mut cluster = Cluster::start(2).await;
+    cluster.servers.push(Server::start_on(&host).await);
+    assert_tries_work_after_connect(by_default(&cluster.addresses().join(","))).await;
+}
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn connect_waits_for_the_remote_master_of_a_local_sentinel() {
+    let host = host();
+    let mut master = Server::start_on(&host).await;
+    let sentinel = Sentinel::start(&master, 1, PROMPT, |_, _| Vec::new()).await;
+    let address = sentinels::address([&sentinel]);
+    until("the Sentinel names its master", async || {
+        by_default(&address).restart_protection(RestartProtection::Off).connect().await.is_ok()
+    })
+    .await;
+    master.restart_empty().await;
+    assert_tries_work_after_connect(by_default(&address)).await;
+}
+
+/// `connected` fails long before this `max_ttl` has passed.
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn neither_max_ttl_nor_connect_timeout_decides_the_wait() {
+    let host = host();
+    let server = Server::start_on(&host).await;
+    let builder = by_default(&server.address()).max_ttl(secs(600)).connect_timeout(secs(3));
+    assert_tries_work_after_connect(builder).await;
+}
+
+#[tokio::test]
+#[ignore = "needs network namespaces"]
+async fn connect_does_not_wait_after_a_restart_with_data() {
+    let host = host();
+    let mut server = Server::start_on(&host).await;
+    server.set("other", "data").await;
+    server.type_in::<()>("SAVE").await;
+    server.restart_with_its_data(&[]).await;
+    let redlock = connected(by_default(&server.address()).max_ttl(secs(600))).await;
+    let ready_in = redlock.diagnose().await.nodes()[0].ready_in();
+    assert!(ready_in > Some(secs(592)), "{ready_in:?}");
+}
