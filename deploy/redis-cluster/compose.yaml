@@ -10,6 +10,7 @@ x-server: &server
     REDLOCK_PASSWORD: ${REDLOCK_PASSWORD:?write a password into the file .env}
     REDLOCK_SECOND_PASSWORD: ${REDLOCK_SECOND_PASSWORD:-}
     REDLOCK_OPERATOR_PASSWORD: ${REDLOCK_OPERATOR_PASSWORD:-}
+    REDLOCK_MAX_TTL_SECONDS: ${REDLOCK_MAX_TTL_SECONDS:-}
   restart: unless-stopped
 
 services:

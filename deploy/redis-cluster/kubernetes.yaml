@@ -71,7 +71,15 @@ items:
                   valueFrom: {secretKeyRef: {name: redlock, key: second-password, optional: true}}
                 - name: REDLOCK_OPERATOR_PASSWORD
                   valueFrom: {secretKeyRef: {name: redlock-operator, key: password, optional: true}}
+                # The `max_ttl` of the clients.
+                - {name: REDLOCK_MAX_TTL_SECONDS, value: "10"}
               ports: [{containerPort: 6379}]
+              # After a power cut, a server can stay down for `max_ttl` plus 5 s. This allows an hour.
+              startupProbe:
+                exec: {command: [redis-cli, ping]}
+                timeoutSeconds: 5
+                periodSeconds: 5
+                failureThreshold: 720
               livenessProbe:
                 exec: {command: [redis-cli, ping]}
                 timeoutSeconds: 5
@@ -79,7 +87,9 @@ items:
                 exec: {command: [redis-cli, ping]}
                 timeoutSeconds: 5
                 # For 10 s after its restart, a server cannot vote for fenced locks. Kubernetes must not stop another server in this time.
-                initialDelaySeconds: 15
+                # So it is ready 15 s after its first reply. An initial delay could pass while it repairs its log.
+                periodSeconds: 5
+                successThreshold: 4
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {memory: 256Mi}

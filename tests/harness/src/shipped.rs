@@ -2,6 +2,7 @@
 //!
 //! Unlike a [`Server`](crate::Server), it has no user for tests. They only have the login of the clients.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,6 +27,10 @@ pub struct ShippedServer {
     pub password: &'static str,
     /// `REDLOCK_SECOND_PASSWORD` of the next start.
     pub second_password: Option<&'static str>,
+    /// `REDLOCK_MAX_TTL_SECONDS` of the next start.
+    pub max_ttl_seconds: Option<&'static str>,
+    /// The script of the next start.
+    pub script: PathBuf,
     port: u16,
     arguments: Vec<String>,
     process: Option<Process>,
@@ -45,20 +50,24 @@ impl ShippedServer {
         let mut server = ShippedServer {
             password: PASSWORD,
             second_password: None,
+            max_ttl_seconds: None,
+            script: format!("{FOLDER}/server/start").into(),
             port: free_port(),
             arguments: owned(arguments),
             process: None,
             reserved_port: None,
             directory: Directory::new(),
         };
-        // The script looks for this name in `PATH`. The image of Valkey has such a link, too.
+        // The script looks for these names in `PATH`. The image of Valkey has such links, too.
         let program = Command::new("sh")
             .args(["-c", r#"realpath "$(command -v "$0")""#])
             .arg(process::program(&[]))
             .output();
         let program = String::from_utf8(program.expect("sh").stdout).expect("UTF-8");
-        std::os::unix::fs::symlink(program.trim(), server.directory().join("redis-server"))
-            .expect("an installed server");
+        for name in ["redis-server", "redis-check-aof"] {
+            std::os::unix::fs::symlink(program.trim(), server.directory().join(name))
+                .expect("an installed server");
+        }
         while let Err(output) = server.try_start().await {
             assert!(output.contains(PORT_IS_TAKEN), "{output}");
             server.port = free_port();
@@ -78,34 +87,45 @@ impl ShippedServer {
 
     /// Fails with the output of the server if it exits.
     pub async fn try_start(&mut self) -> Result<(), String> {
-        let output = self.directory().join("output");
-        let file = File::create(&output).expect("a new file");
-        let mut command = self.command();
-        command.stderr(file.try_clone().expect("a file descriptor")).stdout(file);
-        self.reserved_port = None;
-        let mut process = Process::run(&mut command);
+        let mut process = self.spawn();
         // A reply on the port could come from the server of another test.
-        let read = || String::from_utf8_lossy(&std::fs::read(&output).expect("the output")).into_owned();
         until("the start of a server", async || {
-            process.has_ended() || read().contains("Ready to accept connections")
+            process.has_ended() || self.output().contains("Ready to accept connections")
         })
         .await;
         if process.has_ended() {
             self.kill();
-            return Err(read());
+            return Err(self.output());
         }
         self.process = Some(process);
         Ok(())
     }
 
-    fn command(&self) -> Command {
-        let path = std::env::var("PATH").expect("a PATH");
-        let mut command = Command::new(format!("{FOLDER}/server/start"));
+    /// Runs the script, and does not wait for the server.
+    pub fn spawn(&mut self) -> Process {
+        let file = File::create(self.directory().join("output")).expect("a new file");
+        let mut command = self.command(&self.script);
         command.args(["--bind", HERE, "--port", &self.port.to_string()]).args(&self.arguments);
+        command.stderr(file.try_clone().expect("a file descriptor")).stdout(file);
+        self.reserved_port = None;
+        Process::run(&mut command)
+    }
+
+    /// What the script and the server have printed since the last start.
+    pub fn output(&self) -> String {
+        let output = std::fs::read(self.directory().join("output")).expect("the output");
+        String::from_utf8_lossy(&output).into_owned()
+    }
+
+    /// Prepares a program to run in the server's directory, with its variables and tools.
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let path = std::env::var("PATH").expect("a PATH");
+        let mut command = Command::new(program);
         command.current_dir(self.directory());
         command.env("PATH", format!("{}:{path}", self.directory().display()));
         command.env("REDLOCK_PASSWORD", self.password);
         command.env("REDLOCK_SECOND_PASSWORD", self.second_password.unwrap_or_default());
+        command.env("REDLOCK_MAX_TTL_SECONDS", self.max_ttl_seconds.unwrap_or_default());
         command
     }
 

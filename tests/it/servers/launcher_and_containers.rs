@@ -129,7 +129,7 @@ fn copied_settings(rules: &str) -> Directory {
     let directory = Directory::new();
     let settings = directory.path().join("server");
     std::fs::create_dir(&settings).expect("a new folder");
-    for name in ["start", "redis.conf", "users.acl"] {
+    for name in ["start", "repair", "redis.conf", "users.acl"] {
         let text = read(format!("deploy/redis-cluster/server/{name}"));
         let text = if name == "users.acl" { format!("{}{rules}\n", text.trim_end()) } else { text };
         std::fs::write(settings.join(name), text).expect("a new file");
@@ -285,6 +285,8 @@ fn container_with_bad_input_names_it_and_writes_nothing() {
             &[PASSWORD, ("REDLOCK_OPERATOR_PASSWORD", "\n")],
             "REDLOCK_OPERATOR_PASSWORD must not be empty",
         ),
+        (".", &[PASSWORD, ("REDLOCK_MAX_TTL_SECONDS", "30s")], "REDLOCK_MAX_TTL_SECONDS is '30s', but must"),
+        (".", &[PASSWORD, ("REDLOCK_MAX_TTL_SECONDS", "0")], "REDLOCK_MAX_TTL_SECONDS is '0', but must"),
         ("server", &[PASSWORD], "start the server in the folder for its data"),
     ] {
         let directory = copied_settings("");
@@ -318,6 +320,20 @@ async fn kubernetes_server_is_full_at_half_of_its_memory_limit() {
     let info: redis::InfoDict = redis::cmd("INFO").query(&mut connection).expect("the user may ask");
     assert!(info.get("maxmemory").is_some_and(|bytes| (1..=limit / 2).contains(&bytes)), "{info:?}");
     assert_eq!(info.get::<String>("maxmemory_policy").as_deref(), Some("noeviction"));
+}
+
+/// Otherwise, the liveness probe ends each wait of a repair, and the server never starts.
+#[test]
+fn kubernetes_startup_probe_outlasts_a_repair() {
+    let manifest = read("deploy/redis-cluster/kubernetes.yaml");
+    let number = |section: &str, key: &str| -> u32 {
+        let (_, rest) = manifest.split_once(section).and_then(|(_, rest)| rest.split_once(key)).expect(key);
+        let digits = rest.split(|letter: char| !letter.is_ascii_digit()).next();
+        digits.and_then(|digits| digits.parse().ok()).expect("a number")
+    };
+    let allowed = number("startupProbe:", "periodSeconds: ") * number("startupProbe:", "failureThreshold: ");
+    assert_eq!(allowed, 3600, "the README promises an hour");
+    assert!(number("REDLOCK_MAX_TTL_SECONDS", "value: \"") + 5 < allowed);
 }
 
 #[test]

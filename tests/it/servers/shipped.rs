@@ -2,12 +2,12 @@
 //! servers under load.
 
 use std::process::{Output, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use harness::process::Directory;
-use harness::promptly;
+use harness::process::{Directory, Process};
 use harness::shipped::{FOLDER, PASSWORD, README, ShippedServer, nodes};
+use harness::{promptly, until};
 use redlock_quorum::Redlock;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
@@ -15,9 +15,23 @@ use tokio::process::Command;
 use crate::common::{all_vote, connected};
 use crate::repository::tidy::{read, root};
 
-/// Parts of the README's commands, by which the tests find them.
-const REPAIR: &str = "server/repair";
-const EMPTY: &str = "mv appendonly";
+/// Parts of what `repair` prints.
+const WAITING: &str = "Waiting";
+const JOBS_CAN_REPEAT: &str = "Finished jobs can run again";
+
+/// What a power cut can leave after the last bytes that have reached the disk.
+const ZEROS: &[u8] = &[0; 4096];
+const NOTHING: &[u8] = &[];
+
+/// The end of a transaction in the log.
+const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+/// A repair of this server waits only 6 s.
+async fn quick_server() -> ShippedServer {
+    let mut server = ShippedServer::start(&[]).await;
+    server.max_ttl_seconds = Some("1");
+    server
+}
 
 async fn three_servers() -> Vec<ShippedServer> {
     join_all((0..3).map(|_| ShippedServer::start(&[]))).await
@@ -41,40 +55,56 @@ fn log_of(server: &ShippedServer) -> Vec<u8> {
     std::fs::read(server.log()).expect("a log")
 }
 
-/// Kills the server. Only the first `kept` bytes of its log have reached the disk, and zeros follow.
-async fn cut_power(server: &mut ShippedServer, kept: usize) {
+async fn write(server: &ShippedServer, key: &str) {
+    server.ask::<()>(redis::cmd("SET").arg(key).arg(1)).await;
+}
+
+async fn has(server: &ShippedServer, key: &str) -> bool {
+    server.ask(redis::cmd("EXISTS").arg(key)).await
+}
+
+/// Kills the server. Only the first `kept` bytes of its log have reached the disk. Returns the damaged log.
+fn cut_power(server: &mut ShippedServer, kept: usize, rest: &[u8]) -> Vec<u8> {
     server.kill();
-    let mut log = log_of(server);
-    log.truncate(kept);
-    log.extend([0; 4096]);
-    std::fs::write(server.log(), log).expect("a log");
-    assert_does_not_start(server).await;
+    let log = [&log_of(server)[..kept], rest].concat();
+    std::fs::write(server.log(), &log).expect("a log");
+    log
+}
+
+/// Returns a stopped server whose log ends inside a transaction, and that log.
+async fn torn_server() -> (ShippedServer, Vec<u8>) {
+    let mut server = quick_server().await;
+    write(&server, "redlock:earlier").await;
+    write_two_keys(&server).await;
+    let kept = log_of(&server).len() - EXEC.len();
+    let log = cut_power(&mut server, kept, NOTHING);
+    (server, log)
+}
+
+/// The contents of the log in each folder `damaged.*`.
+fn copies(server: &ShippedServer) -> Vec<Vec<u8>> {
+    let name = server.log().strip_prefix(server.directory()).expect("its own file").to_owned();
+    let folders = std::fs::read_dir(server.directory()).expect("a folder");
+    folders.flat_map(|folder| std::fs::read(folder.expect("an entry").path().join(&name))).collect()
 }
 
 async fn assert_does_not_start(server: &mut ShippedServer) {
+    let before = log_of(server);
     let output = server.try_start().await.expect_err("the log is damaged");
-    assert!(output.contains("Bad file format"), "{output}");
+    assert!(output.contains("reading the append only file") && !output.contains(WAITING), "{output}");
+    assert_eq!(log_of(server), before);
 }
 
-/// Runs a command of the README, checks that it has kept the damaged log, and starts the server.
-async fn apply(remedy: &str, server: &mut ShippedServer) {
-    let damaged = log_of(server);
-    let name = server.log().strip_prefix(server.directory()).expect("its own file").to_owned();
-    let line = README.lines().find(|line| line.contains(remedy)).expect("the command");
-    let line = line.replace("/srv/redis-cluster", r#""$0""#);
-    let output =
-        Command::new("sh").args(["-c", &line, FOLDER]).current_dir(server.directory()).output().await;
+/// Runs the command of the README.
+async fn empty(server: &ShippedServer) {
+    let line = README.lines().find(|line| line.contains("mv appendonly")).expect("the command");
+    let output = Command::from(server.command("sh")).args(["-c", line]).output().await;
     assert!(output.as_ref().expect("sh").status.success(), "{output:?}");
-
-    let folders = std::fs::read_dir(server.directory()).expect("a folder");
-    let mut copies = folders.flat_map(|folder| std::fs::read(folder.expect("an entry").path().join(&name)));
-    assert!(copies.any(|copy| copy == damaged), "the log was not copied");
-    server.start_again().await;
 }
 
 fn repair(server: &ShippedServer, max_ttl: &str) -> Command {
-    let mut command = Command::new(format!("{FOLDER}/{REPAIR}"));
-    command.arg(max_ttl).current_dir(server.directory()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut command = Command::from(server.command(format!("{FOLDER}/server/repair")));
+    command.arg(max_ttl).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
@@ -124,84 +154,210 @@ async fn repair_of_one_server_ends_no_lock() {
     write_two_keys(server).await;
     // The zeros begin inside a transaction.
     let kept = log_of(server).windows(4).rposition(|bytes| bytes == b"EXEC").expect("a transaction") - 6;
-    cut_power(server, kept).await;
+    cut_power(server, kept, ZEROS);
 
-    apply(REPAIR, server).await;
+    server.start_again().await;
     assert!(has_both_keys(server).await);
     all_vote(&redlock).await;
     promptly(guard.release()).await.expect("the lock was held");
 }
 
 async fn keeps_a_new_write(server: &mut ShippedServer) -> bool {
-    server.ask::<()>(redis::cmd("SET").arg("redlock:later").arg(1)).await;
+    write(server, "redlock:later").await;
     server.shut_down().await;
     server.start_again().await;
-    server.ask(redis::cmd("EXISTS").arg("redlock:later")).await
+    has(server, "redlock:later").await
 }
 
-/// The zeros begin after a transaction, in its `EXEC`, before that, and in its last write.
+/// The log ends after a transaction, in its `EXEC`, before that, and in its last write.
 #[tokio::test]
-async fn repaired_server_keeps_later_writes() {
-    join_all([0, 1, 10, 14, 20].map(async |lost| {
-        let mut server = ShippedServer::start(&[]).await;
+async fn torn_transaction_is_cut_and_later_writes_stay() {
+    let with_zeros = [0, 1, 10, EXEC.len(), 20].map(|lost| (lost, ZEROS));
+    let without_zeros = [1, EXEC.len(), 20].map(|lost| (lost, NOTHING));
+    join_all(with_zeros.into_iter().chain(without_zeros).map(async |(lost, rest)| {
+        let case = format!("{lost} bytes lost, {} zeros", rest.len());
+        let mut server = quick_server().await;
         server.ask::<()>(redis::cmd("SET").arg("redlock:binary").arg(b"\0\xff\xc3\xa4\n")).await;
         write_two_keys(&server).await;
         let kept = log_of(&server).len() - lost;
-        cut_power(&mut server, kept).await;
-        apply(REPAIR, &mut server).await;
-        assert!(keeps_a_new_write(&mut server).await, "{lost} bytes lost");
-        assert_eq!(has_both_keys(&server).await, lost == 0, "{lost} bytes lost");
-        assert!(server.ask::<bool>(redis::cmd("EXISTS").arg("redlock:binary")).await);
+        let damaged = cut_power(&mut server, kept, rest);
+
+        server.start_again().await;
+        assert!(!server.output().contains(JOBS_CAN_REPEAT), "{case}");
+        assert!(keeps_a_new_write(&mut server).await, "{case}");
+        assert_eq!(has_both_keys(&server).await, lost == 0, "{case}");
+        assert!(has(&server, "redlock:binary").await, "{case}");
+        assert_eq!(copies(&server), [damaged], "{case}");
+    }))
+    .await;
+}
+
+/// The last record is no transaction, and ends after a line or inside one.
+#[tokio::test]
+async fn torn_command_is_cut_also_after_a_clean_stop() {
+    join_all([1, "1\r\n".len()].map(async |lost| {
+        let mut server = quick_server().await;
+        write_two_keys(&server).await;
+        let intact = log_of(&server);
+        write(&server, "redlock:torn").await;
+        server.shut_down().await;
+        let kept = log_of(&server).len() - lost;
+        cut_power(&mut server, kept, NOTHING);
+        server.start_again().await;
+        assert_eq!(log_of(&server), intact);
     }))
     .await;
 }
 
 #[tokio::test]
 async fn repair_takes_no_value_for_a_transaction() {
-    let mut server = ShippedServer::start(&[]).await;
-    server.ask::<()>(redis::cmd("SET").arg("redlock:a").arg("MULTI")).await;
-    let intact = log_of(&server);
-    cut_power(&mut server, intact.len()).await;
-    apply(REPAIR, &mut server).await;
-    assert_eq!(log_of(&server), intact);
+    join_all(["MULTI", "\r\n*1\r\n$5\r\nMULTI"].map(async |value| {
+        let mut server = quick_server().await;
+        server.ask::<()>(redis::cmd("SET").arg("redlock:a").arg(value)).await;
+        let intact = log_of(&server);
+        for rest in [NOTHING, ZEROS] {
+            cut_power(&mut server, intact.len(), rest);
+            server.start_again().await;
+            assert_eq!(log_of(&server), intact);
+        }
+    }))
+    .await;
 }
 
-/// The README's remedy for a log that ends inside a transaction, without zeros.
+/// Holders survive only a short outage, and `redis-check-aof` takes longer than the server to read a log.
 #[tokio::test]
-async fn second_restart_after_a_torn_log_keeps_later_writes() {
-    const SYMPTOM: &str = "short read while loading the AOF";
-    for has_new_transaction in [false, true] {
-        let mut server = ShippedServer::start(&[]).await;
-        write_two_keys(&server).await;
-        write_two_keys(&server).await;
-        server.kill();
-        let log = log_of(&server);
-        std::fs::write(server.log(), &log[..log.len() - 20]).expect("a log");
+async fn healthy_log_starts_without_a_full_check_or_a_wait() {
+    let mut server = ShippedServer::start(&[]).await;
+    std::fs::remove_file(server.directory().join("redis-check-aof")).expect("a link");
+    std::os::unix::fs::symlink("/usr/bin/false", server.directory().join("redis-check-aof")).expect("a link");
+    let assert_quick_start = async |server: &mut ShippedServer| {
         server.start_again().await;
-        let output = read(server.directory().join("output"));
-        assert!(output.contains(SYMPTOM) && README.contains(SYMPTOM), "{output}");
-        server.ask::<()>(redis::cmd("SET").arg("redlock:between").arg(1)).await;
-        if has_new_transaction {
-            write_two_keys(&server).await;
-        }
+        assert!(server.output().contains("is intact"), "{}", server.output());
+    };
+    server.shut_down().await;
+    assert_quick_start(&mut server).await;
+    write(&server, "redlock:plain").await;
+    server.kill();
+    assert_quick_start(&mut server).await;
+    write_two_keys(&server).await;
+    server.kill();
+    assert_quick_start(&mut server).await;
+}
 
-        server.shut_down().await;
-        server.start_again().await;
-        assert!(keeps_a_new_write(&mut server).await && has_both_keys(&server).await);
+/// Returns a running server that has cut its torn log itself, as with our older files, and has written since.
+async fn server_with_an_open_transaction() -> ShippedServer {
+    let (mut server, torn) = torn_server().await;
+    // With the `EXEC`, the server starts. Its later writes are then moved to the end of the torn log.
+    let whole = [&torn[..], EXEC].concat();
+    std::fs::write(server.log(), &whole).expect("a log");
+    server.start_again().await;
+    write(&server, "redlock:between").await;
+    std::fs::write(server.log(), [&torn[..], &log_of(&server)[whole.len()..]].concat()).expect("a log");
+    server
+}
+
+#[tokio::test]
+async fn transaction_left_open_is_cut_with_a_warning() {
+    let mut server = server_with_an_open_transaction().await;
+    // The quick check reads only the last lines.
+    for _ in 0..30 {
+        write(&server, "redlock:between").await;
+    }
+    server.shut_down().await;
+    server.start_again().await;
+    assert!(server.output().contains(JOBS_CAN_REPEAT), "{}", server.output());
+    assert!(has(&server, "redlock:earlier").await && !has(&server, "redlock:between").await);
+    assert!(keeps_a_new_write(&mut server).await);
+}
+
+/// The `EXEC` of a later transaction also ends the open one, so the server can load all writes.
+#[tokio::test]
+async fn transaction_closed_later_survives_a_repair() {
+    let mut server = server_with_an_open_transaction().await;
+    write_two_keys(&server).await;
+    let intact = log_of(&server);
+    cut_power(&mut server, intact.len(), ZEROS);
+    server.start_again().await;
+    assert_eq!(log_of(&server), intact);
+    assert!(has(&server, "redlock:between").await && !server.output().contains(JOBS_CAN_REPEAT));
+}
+
+/// Zeros, or a length that reaches beyond the end of the file. The last record is damaged, too, or is not.
+#[tokio::test]
+async fn damage_before_the_last_record_is_not_cut() {
+    let mut server = quick_server().await;
+    write(&server, "redlock:first").await;
+    write_two_keys(&server).await;
+    write(&server, "redlock:last").await;
+    server.kill();
+    let log = String::from_utf8(log_of(&server)).expect("text");
+    for (intact, damaged) in [("$13\r\n", "\0\0\0\0\0"), ("$13\r\n", "$99999\r\n"), ("$4\r\nEXEC", "\0\0")] {
+        for rest in [NOTHING, ZEROS] {
+            let log = log.replacen(intact, damaged, 1);
+            std::fs::write(server.log(), [log.as_bytes(), rest].concat()).expect("a log");
+            assert_does_not_start(&mut server).await;
+        }
     }
 }
 
+async fn waiting_start(server: &mut ShippedServer) -> Process {
+    let process = server.spawn();
+    until("the wait of the repair", async || server.output().contains(WAITING)).await;
+    process
+}
+
+#[tokio::test]
+async fn term_ends_the_wait_and_the_next_start_waits_again() {
+    let (mut server, torn) = torn_server().await;
+    // Far longer than the test waits for the end.
+    server.max_ttl_seconds = Some("120");
+    let mut process = waiting_start(&mut server).await;
+    assert!(server.output().contains("Waiting 125 s"), "{}", server.output());
+    process.terminate();
+    until("the end of the script", async || process.has_ended()).await;
+    assert!(process.exit().is_some_and(|status| status.success()));
+    assert_eq!((log_of(&server), copies(&server).len()), (torn, 0));
+
+    server.max_ttl_seconds = Some("1");
+    let started = Instant::now();
+    server.start_again().await;
+    assert!(started.elapsed() >= Duration::from_secs(6), "{}", server.output());
+}
+
+#[tokio::test]
+async fn folder_without_repair_starts_only_an_intact_log() {
+    let (mut server, _) = torn_server().await;
+    let copy = Directory::new();
+    for name in ["start", "redis.conf", "users.acl"] {
+        std::os::unix::fs::symlink(format!("{FOLDER}/server/{name}"), copy.path().join(name))
+            .expect("a link");
+    }
+    server.script = copy.path().join("start");
+    assert_does_not_start(&mut server).await;
+
+    let output = repair(&server, "1").output().await.expect("the script runs");
+    assert!(output.status.success(), "{output:?}");
+    server.start_again().await;
+    assert!(has(&server, "redlock:earlier").await && keeps_a_new_write(&mut server).await);
+}
+
 /// All servers lose a lock. If its holder is paused, it relies on the lock until the validity ends.
-async fn assert_paused_holder_gets_no_rival(remedy: &str) -> Vec<ShippedServer> {
+async fn assert_paused_holder_gets_no_rival(remedy: impl AsyncFn(&ShippedServer)) -> Vec<ShippedServer> {
     let mut servers = three_servers().await;
     join_all(servers.iter().map(write_two_keys)).await;
     let kept: Vec<_> = servers.iter().map(|server| log_of(server).len()).collect();
     let guard = promptly(client(&servers).await.mutex("job").acquire()).await.expect("a free lock");
-    join_all(servers.iter_mut().zip(kept).map(|(server, kept)| cut_power(server, kept))).await;
+    for (server, kept) in servers.iter_mut().zip(kept) {
+        cut_power(server, kept, b"*5\r\n$3");
+    }
     let valid_until = Instant::now() + guard.remaining();
     drop(guard);
 
-    join_all(servers.iter_mut().map(|server| apply(remedy, server))).await;
+    join_all(servers.iter_mut().map(async |server| {
+        remedy(server).await;
+        server.start_again().await;
+    }))
+    .await;
     let rival = client(&servers).await;
     let _guard = promptly(rival.mutex("job").acquire()).await.expect("a free lock");
     assert!(Instant::now() > valid_until, "two holders");
@@ -211,7 +367,7 @@ async fn assert_paused_holder_gets_no_rival(remedy: &str) -> Vec<ShippedServer> 
 /// Guarantee: One holder
 #[tokio::test]
 async fn repair_of_all_servers_outlasts_a_paused_holder() {
-    for server in assert_paused_holder_gets_no_rival(REPAIR).await {
+    for server in assert_paused_holder_gets_no_rival(async |_| ()).await {
         assert!(has_both_keys(&server).await);
     }
 }
@@ -219,7 +375,10 @@ async fn repair_of_all_servers_outlasts_a_paused_holder() {
 /// Guarantee: One holder
 #[tokio::test]
 async fn emptying_all_servers_outlasts_a_paused_holder() {
-    assert_paused_holder_gets_no_rival(EMPTY).await;
+    for server in assert_paused_holder_gets_no_rival(empty).await {
+        assert!(!has_both_keys(&server).await);
+        assert_eq!(copies(&server).len(), 1);
+    }
 }
 
 #[tokio::test]
@@ -227,31 +386,28 @@ async fn repair_with_bad_input_names_it_and_changes_nothing() {
     let server = ShippedServer::start(&[]).await;
     write_two_keys(&server).await;
     let before = log_of(&server);
-    for max_ttl in ["", "0", "010", "-1", "10s"] {
+    for max_ttl in ["", "0", "010", "-1", "10s", "100000000"] {
         assert_refused(repair(&server, max_ttl).output().await, &format!("max_ttl is '{max_ttl}', but must"));
     }
-    assert_refused(repair(&server, "10").output().await, "does not end with zeros");
+    assert_refused(repair(&server, "10").output().await, "is intact");
     let elsewhere = Directory::new();
     assert_refused(repair(&server, "10").current_dir(elsewhere.path()).output().await, "cannot read a log");
     assert_eq!(log_of(&server), before);
 }
 
-/// A supervisor keeps starting the server, and another operator may repair it first.
+/// An operator may replace the log meanwhile.
 #[tokio::test]
-async fn waiting_repair_allows_no_start_and_cuts_no_newer_log() {
-    let mut server = ShippedServer::start(&[]).await;
-    write_two_keys(&server).await;
-    let intact = log_of(&server);
-    cut_power(&mut server, intact.len()).await;
+async fn waiting_repair_cuts_no_newer_log() {
+    let (server, torn) = torn_server().await;
     let mut script = repair(&server, "10").spawn().expect("the script runs");
     let mut lines = BufReader::new(script.stdout.take().expect("a pipe")).lines();
     let line = promptly(lines.next_line()).await.expect("UTF-8").expect("a line");
     assert!(line.contains("Waiting 15 s"), "{line}");
-    assert_does_not_start(&mut server).await;
 
-    std::fs::write(server.log(), &intact).expect("a log");
+    let newer = [&torn[..], EXEC].concat();
+    std::fs::write(server.log(), &newer).expect("a log");
     assert_refused(script.wait_with_output().await, "has changed during the wait");
-    assert_eq!(log_of(&server), intact);
+    assert_eq!((log_of(&server), copies(&server).len()), (newer, 0));
 }
 
 /// With only a major version, a server can get an older image than the one that wrote its data.
