@@ -22,7 +22,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # a test also builds an earlier commit
-      - uses: mamba-org/setup-micromamba@v2 # the scripts install the servers and tools with it
+      - uses: mamba-org/setup-micromamba@v3 # the scripts install the servers and tools with it
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run
 
@@ -34,8 +34,19 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: tests/run --all
+
+  # The Compose section of deploy/redis-cluster/README.md, with the image that compose.yaml names.
+  compose:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    env:
+      REDLOCK_TEST_IMAGE: official # a failed pull is an error, and not a reason for the stand-in
+    steps:
+      - uses: actions/checkout@v6
+      - run: .ci/check compose
 
   # Only compiles. The command `redlock` and the tests need a Unix system, so Windows gets only the library.
   other-systems:
