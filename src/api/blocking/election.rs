@@ -152,7 +152,7 @@ impl Election {
 /// This process leads until the value is dropped or the leadership is lost. The drop resigns, and waits until a majority of the nodes has
 /// answered, at most for [about 2 s](crate::RedlockBuilder::node_timeout) by default. As with a [`Guard`](crate::blocking::Guard), many drops
 /// delay an exit about as long as one.
-#[must_use = "a leadership that is dropped immediately is resigned"]
+#[must_use = "bind the leadership to a name, such as `_leadership`: `let _ =` resigns at once"]
 pub struct Leadership {
     /// `None` after the resignation.
     leadership: Option<election::Leadership>,

@@ -31,7 +31,7 @@ pub(crate) trait Runs: Sized {
 /// A held lock, released when it is dropped. The drop waits until a majority of the nodes has answered, at most for
 /// [about 2 s](crate::RedlockBuilder::node_timeout) by default. After such a timeout, further drops only send their releases, until a
 /// majority has replied. So many guards delay an exit about as long as one.
-#[must_use = "a guard that is dropped immediately releases the lock"]
+#[must_use = "bind the guard to a name, such as `_guard`: `let _ =` releases the lock at once"]
 pub struct Guard {
     /// `None` after the release.
     guard: Option<guard::Guard>,
@@ -155,7 +155,7 @@ impl Drop for Guard {
 }
 
 /// A held lock with its [fencing token](FencingToken). It has the methods of [`Guard`].
-#[must_use = "a guard that is dropped immediately releases the lock"]
+#[must_use = "bind the guard to a name, such as `_guard`: `let _ =` releases the lock at once"]
 pub struct FencedGuard {
     guard: Guard,
     token: FencingToken,

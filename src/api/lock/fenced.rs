@@ -118,7 +118,7 @@ impl fmt::Debug for FencedMutex {
 }
 
 /// A held lock with its [`FencingToken`]. It has all methods of [`Guard`].
-#[must_use = "a guard that is dropped immediately releases the lock"]
+#[must_use = "bind the guard to a name, such as `_guard`: `let _ =` releases the lock at once"]
 pub struct FencedGuard {
     pub(crate) guard: Guard,
     token: FencingToken,
