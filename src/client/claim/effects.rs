@@ -7,7 +7,7 @@ use crate::client::claim::results::ToLog;
 use crate::client::claim::{ActiveClaim, Effects, Purpose};
 use crate::node::backend::Observed;
 use crate::protocol::event::{Loss, ReleaseOutcome};
-use crate::protocol::settings::Renewal;
+use crate::protocol::settings::{Renewal, SHORT_MARGIN};
 use crate::protocol::wire::Answer;
 use crate::system::sync::lock;
 
@@ -93,6 +93,12 @@ impl ActiveClaim {
             loss => loss.to_string(),
         };
         let last_renewal = last_renewal.map_or_else(String::new, |report| report.to_string());
-        warn!(?key, ?loss, %last_renewal, "lock lost: {why}. The holder must stop");
+        let is_at_limit =
+            loss == Loss::HoldAtMost || (loss == Loss::Expired && self.config.renewal == Renewal::Never);
+        let advice = match is_at_limit && !self.config.is_margin_set {
+            true => format!(" within {SHORT_MARGIN:?}: set margin to give it more time"),
+            false => String::new(),
+        };
+        warn!(?key, ?loss, %last_renewal, "lock lost: {why}. The holder must stop{advice}");
     }
 }

@@ -187,6 +187,23 @@ async fn hold_at_most_shortens_the_margin_only_at_its_limit() {
     }
 }
 
+/// The second interval is the longest that is accepted.
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn renewal_interval_leaves_the_usual_margin() {
+    for interval in [3_000, 9_693].map(Duration::from_millis) {
+        let nodes = MemoryNodes::new(1);
+        let mutex = nodes.redlock().mutex("a").renewal(redlock_quorum::Renewal::Every(interval));
+        let guard = mutex.await.expect("free");
+        sleep(60 * SECOND).await;
+        assert!(!guard.is_lost(), "{interval:?}");
+        nodes.stop(0);
+        guard.lost().await;
+        let error = guard.remaining().abs_diff(VALIDITY / 10);
+        assert!(error < Duration::from_millis(1), "{interval:?}: {guard:?}");
+    }
+}
+
 /// Guarantee: Time to stop
 #[tokio::test(start_paused = true)]
 async fn advised_margin_applies_to_each_renewal_and_limit() {
