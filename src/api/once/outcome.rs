@@ -12,7 +12,8 @@ pub enum Once<T> {
     /// This machine did not run the job.
     Skipped(Skipped),
     /// This machine ran the job successfully, but its lock was lost, or no majority of the nodes recorded the success within the
-    /// [`ttl`](crate::OnceJob::ttl). Another machine may run the slot again.
+    /// [`ttl`](crate::OnceJob::ttl). Another machine may run the slot again. If the job stops at
+    /// [`is_lost`](crate::LockHandle::is_lost), it may be half done.
     NotRecorded(T),
 }
 

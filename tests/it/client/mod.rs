@@ -4,6 +4,7 @@
 mod blocking;
 mod cancellation;
 mod dropped_guards;
+mod end_of_hold;
 mod errors;
 #[cfg(feature = "blocking")]
 mod exit_waits;

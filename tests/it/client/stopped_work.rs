@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{Finished, LockHandle, Once, RedlockBuilder, Renewal, RunError};
+use redlock_quorum::{Finished, LockHandle, Once, RedlockBuilder, Renewal, RunError, Skipped};
+use tokio::time::{advance, sleep};
 
 use crate::common::{MINUTE, ms, secs};
 
@@ -45,6 +46,58 @@ async fn run_to_end_and_jobs_keep_their_results_after_a_seen_loss() {
     assert_eq!(redlock.mutex("a").run_to_end(|lock| lock.lost()).await.expect("free"), Finished::Held(()));
     let job = redlock.once("b").slot("1").run_to_end(|lock| lock.lost());
     assert_eq!(job.await.expect("free"), Once::Ran(()));
+}
+
+/// Moves the paused clock into the margin within one poll, so that `run` cannot cancel the work.
+fn jump_into_the_margin(lock: &LockHandle) {
+    advance(lock.remaining().saturating_sub(MARGIN) + ms(1)).now_or_never();
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_runs_again_only_if_it_has_seen_the_loss() {
+    for (looks, first, second) in
+        [(true, Once::NotRecorded(()), Once::Ran(())), (false, Once::Ran(()), Once::Skipped(Skipped::Done))]
+    {
+        let job = builder().connect_lazy().expect("valid").once("a").slot("1").no_overlap();
+        let run = job.clone().run(async |lock| {
+            jump_into_the_margin(&lock);
+            assert!(!looks || lock.is_lost());
+        });
+        assert_eq!(run.await.expect("free"), first);
+        assert_eq!(job.wait().run(async |_| ()).await.expect("free"), second);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_that_is_seen_after_the_return_keeps_a_job_recorded() {
+    let nodes = MemoryNodes::new(1);
+    let redlock = nodes.builder().connect_lazy().expect("valid");
+    let job = redlock.once("a").slot("1").hold_at_most(secs(5)).margin(secs(4));
+    let run = job.run(async |lock| {
+        sleep(ms(950)).await;
+        // The margin begins while the record is on its way.
+        nodes.delay(0, ms(100));
+        tokio::spawn(lock.lost());
+    });
+    assert_eq!(run.await.expect("free"), Once::Ran(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_to_end_records_no_job_that_stops_without_its_lock() {
+    for are_keys_gone in [true, false] {
+        let nodes = MemoryNodes::new(3);
+        let job = nodes.redlock().once("a").slot("1");
+        let run = job.clone().hold_at_most(MINUTE).run_to_end(async |lock| {
+            if are_keys_gone {
+                nodes.lose("once:a:1");
+            }
+            while !lock.is_lost() {
+                sleep(secs(7)).await;
+            }
+        });
+        assert_eq!(run.await.expect("free"), Once::NotRecorded(()));
+        assert_eq!(job.wait().run(async |_| ()).await.expect("free"), Once::Ran(()));
+    }
 }
 
 #[cfg(feature = "blocking")]
