@@ -161,6 +161,7 @@ pub(super) struct CandidateState {
     /// When the candidate began to campaign, or became idle.
     since: Instant,
     campaigns: usize,
+    pub(super) has_campaigned: bool,
     leadership: Option<Elected>,
     pub(super) last_error: Option<String>,
 }
@@ -173,7 +174,7 @@ struct Elected {
 
 impl CandidateState {
     pub(super) fn idle(now: Instant) -> Self {
-        CandidateState { since: now, campaigns: 0, leadership: None, last_error: None }
+        CandidateState { since: now, campaigns: 0, has_campaigned: false, leadership: None, last_error: None }
     }
 
     pub(super) fn leads(&mut self, now: Instant, term: FencingToken, lock: LockHandle) {
