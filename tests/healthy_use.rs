@@ -1,10 +1,11 @@
 //! Healthy use is silent: with default settings on healthy servers, no kind of lock and no way to exit warns.
 //!
-//! The subscriber is global, so that it hears all threads. This program must therefore have only one test.
+//! The logger and the subscriber are global, so that they hear all threads. This program must therefore have only one test.
 
 mod heard;
 
 use std::future::pending;
+use std::io::Write;
 use std::sync::Mutex;
 
 use futures::future::try_join_all;
@@ -176,8 +177,30 @@ fn run_programs(nodes: &str, check: impl Fn(&str)) {
     check("renewal and job");
 }
 
+/// Only works until a subscriber is set: from then on, `tracing` passes nothing to the crate `log`.
+fn assert_env_logger_hears_only_problems(nodes: &str) {
+    static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    env_logger::Builder::new()
+        .parse_filters("warn")
+        .format(|output, record| {
+            LINES.lock().expect("no panic").push(format!("{}: {}", record.target(), record.args()));
+            output.flush()
+        })
+        .init();
+    let lines = || LINES.lock().expect("no panic").clone();
+    run_programs(nodes, |program| assert_eq!(lines(), [""; 0], "{program}"));
+
+    Runtime::new().expect("a runtime").block_on(Redlock::connect("memory://")).expect("a valid address");
+    let warning = "redlock_quorum: memory:// covers only this process";
+    assert!(matches!(&lines()[..], [line] if line.starts_with(warning)), "{:?}", lines());
+}
+
 #[test]
 fn healthy_use_logs_no_warning() {
+    let servers = Runtime::new().expect("a runtime");
+    let server = servers.block_on(Cluster::start(1));
+    assert_env_logger_hears_only_problems(&server.addresses().join(","));
+
     let heard = Heard::default();
     tracing::subscriber::set_global_default(heard.clone()).expect("the only test");
     let assert_silent = |program: &str| {
@@ -185,7 +208,6 @@ fn healthy_use_logs_no_warning() {
         let intended = heard.with("WARN memory:// covers only this process");
         assert_eq!(heard.with("WARN") + heard.with("ERROR"), intended, "{program}: {:#?}", heard.all());
     };
-    let servers = Runtime::new().expect("a runtime");
     let clusters = [1, 3].map(|count| servers.block_on(Cluster::start(count)));
     for cluster in &clusters {
         let nodes = cluster.addresses().join(",");
