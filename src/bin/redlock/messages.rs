@@ -63,25 +63,23 @@ pub(crate) fn print(text: impl Display) {
 /// No argument can contain a zero byte, and one that begins with `-` is an option. Such a name becomes the option `--escaped`.
 pub(crate) fn shell_word(name: &[u8]) -> String {
     if name.contains(&0) || name.starts_with(b"-") {
-        let escaped = name.iter().map(|byte| match char::from(*byte) {
-            letter @ ' '..='~' if !"'\\".contains(letter) => letter.to_string(),
-            _ => format!("\\x{byte:02x}"),
-        });
-        return format!("--escaped='{}'", escaped.collect::<String>());
+        return format!("--escaped='{}'", hex_escaped(name));
     }
     let is_plain = |letter: char| letter.is_alphanumeric() || "_-.,:/%@+=".contains(letter);
     match std::str::from_utf8(name).ok().filter(|name| name.chars().all(is_visible)) {
         Some(name) if name.chars().all(is_plain) => name.to_owned(),
         Some(name) => format!("'{}'", name.replace('\'', "'\\''")),
-        None => {
-            let escaped = name.iter().map(|byte| match char::from(*byte) {
-                letter @ ('\'' | '\\') => format!("\\{letter}"),
-                letter @ ' '..='~' => letter.to_string(),
-                _ => format!("\\x{byte:02x}"),
-            });
-            format!("$'{}'", escaped.collect::<String>())
-        }
+        None => format!("$'{}'", hex_escaped(name)),
     }
+}
+
+/// The result has no apostrophe. In a shell without `$'...'`, such as dash, even `\'` would end the quotes.
+fn hex_escaped(name: &[u8]) -> String {
+    let escape = |byte: &u8| match char::from(*byte) {
+        letter @ ' '..='~' if !"'\\".contains(letter) => letter.to_string(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    name.iter().map(escape).collect()
 }
 
 pub(crate) fn is_visible(character: char) -> bool {
