@@ -17,8 +17,8 @@ use crate::client::kinds::semaphore::Permits;
 use crate::config::{duration, names};
 use crate::error::ConnectError;
 pub use crate::protocol::readers::{READER_AT_GATE, READERS_AS_HOLDER, WRITER_AT_GATE};
-use crate::protocol::settings::DEFAULT_NAMESPACE;
 pub use crate::protocol::settings::MAX_PERMITS;
+use crate::protocol::settings::{DEFAULT_NAMESPACE, Renewal};
 pub use crate::protocol::text::printable;
 use crate::protocol::wire::Key;
 
@@ -70,6 +70,17 @@ pub async fn compare_settings(redlock: &Redlock) -> SettingsComparison {
 /// Whether one of the addresses is `memory://`.
 pub fn uses_memory(builder: &RedlockBuilder) -> bool {
     builder.config.uses_memory()
+}
+
+/// The setting `renewal`.
+pub fn renewal(builder: &RedlockBuilder) -> Renewal {
+    builder.config.options.renewal
+}
+
+/// The ttl of a lock that is renewed: at most `max_ttl`.
+pub fn renewed_ttl(builder: &RedlockBuilder) -> Duration {
+    let options = &builder.config.options;
+    Renewal::WhileHeld.effective_ttl(options.ttl, options.max_ttl)
 }
 
 /// The name of each setting in a file, and its variable.

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use redlock_quorum::RedlockBuilder;
-use redlock_quorum::internal::{NODES_VARIABLE, misspelled_variables, printable, setting_names, uses_memory};
+use redlock_quorum::internal::{
+    NODES_VARIABLE, misspelled_variables, printable, renewal, renewed_ttl, setting_names, uses_memory,
+};
+use redlock_quorum::{RedlockBuilder, Renewal};
 
 use crate::exit::CommandError;
 use crate::messages::{shell_word, warn};
@@ -70,10 +72,20 @@ impl ConnectionOptions {
             let reason = "it covers only one process, so the command would exclude no other one. Use the address of a Redis server";
             return Err(CommandError(format!("the command cannot use memory://: {reason}")));
         }
-        Ok(match self.ttl {
+        let builder = match self.ttl {
             Some(ttl) => builder.ttl(ttl),
             None => builder,
-        })
+        };
+        Ok(with_timely_renewal(builder))
+    }
+}
+
+/// The command sends TERM when about a third of the ttl is left, long before a service sees a loss. So with
+/// shared settings, a renewal that is rarer than the default could stop a healthy program.
+fn with_timely_renewal(builder: RedlockBuilder) -> RedlockBuilder {
+    match renewal(&builder) {
+        Renewal::Every(interval) if interval <= renewed_ttl(&builder) / 3 => builder,
+        _ => builder.renewal(Renewal::default()),
     }
 }
 

@@ -6,9 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Stdio};
 
 use futures::future::join_all;
-use harness::Cluster;
+use harness::{Cluster, PROMPT, promptly, soon, until};
+use tokio::io::AsyncReadExt;
 
-use super::{on_thread, redlock, run};
+use super::{TTL, on_thread, redlock, run};
 
 #[tokio::test]
 async fn exit_code_says_how_the_program_ended() {
@@ -140,4 +141,48 @@ async fn program_is_stopped_although_nobody_reads_the_messages() {
     command.args(["run", "a", "--max-time", "100ms", "--", "sleep", "60"]).stderr(full);
     let ended = on_thread(move || command.status()).await;
     assert_eq!(ended.expect("started").code(), Some(124));
+}
+
+/// With these settings, the lock would be lost, or the program stopped, before the first renewal.
+#[tokio::test]
+async fn rare_renewal_of_a_service_does_not_stop_the_program() {
+    let cases = [
+        ("run a", "never"),
+        ("run a", "15s"),
+        ("run a --ttl 100s", "15s"),
+        ("run a --ttl 10s", "15s"),
+        ("once a --slot 1", "never"),
+    ];
+    let ends = join_all(cases.map(async |(arguments, renewal)| {
+        let cluster = Cluster::start(1).await;
+        let mut command = with_renewal(&cluster, renewal);
+        command.args(arguments.split(' ')).args(["--", "sleep", "16"]);
+        soon(PROMPT * 2, command.status()).await.expect("started").code()
+    }));
+    assert_eq!(ends.await, cases.map(|_| Some(0)), "{cases:?}");
+}
+
+/// By default, the first renewal would come after 200 s.
+#[tokio::test]
+async fn frequent_renewal_applies_to_the_command() {
+    let cluster = Cluster::start(1).await;
+    let mut command = with_renewal(&cluster, "100ms");
+    command.env("REDLOCK_MAX_TTL", "600s").args(["run", "a", "--ttl", "600s", "--", "sh", "-c"]);
+    let mut command = command.arg("echo; exec sleep 100").stdout(Stdio::piped()).spawn().expect("started");
+    promptly(command.stdout.as_mut().expect("a pipe").read_u8()).await.expect("the program starts");
+    let expiry = async || cluster.servers[0].type_in::<i64>("PEXPIRETIME redlock:a").await;
+    for _ in 0..5 {
+        let last = expiry().await;
+        until("a renewal", async || expiry().await > last).await;
+    }
+    // Otherwise, the watchdog would stay for its grace period.
+    cluster.servers[0].delete("redlock:a").await;
+    assert_eq!(promptly(command.wait()).await.expect("started").code(), Some(124));
+}
+
+fn with_renewal(cluster: &Cluster, renewal: &str) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+    command.env("REDLOCK_NODES", cluster.addresses().join(",")).env("REDLOCK_RENEWAL", renewal);
+    command.env("REDLOCK_TTL", TTL).env("REDLOCK_MAX_TTL", TTL).stdin(Stdio::null()).kill_on_drop(true);
+    command
 }
