@@ -129,7 +129,7 @@ Exit codes:
   126  the program cannot be executed
   127  the program was not found
 'once' exits with 0 if another machine runs the program or has run it.
-It records the job as done if the program exits with 0, even after a forwarded TERM or INT.
+It records the job as done if the program exits with 0, even after Ctrl-C or a forwarded TERM or INT.
 To stop early without a record, exit with another code.
 
 The program:
@@ -139,6 +139,7 @@ The program:
   can read from the terminal, unless this command runs in the background
 If it is stopped, its processes end before the lock does. Daemons continue.
 If it ends by itself, the rest of its process group is killed after 2s, or a shorter --grace.
+If it fails, its steps under 'timeout' also get TERM, and are killed after the same time.
 It can be another 'redlock run' or 'redlock once', if REDLOCK_PIDS is passed on.";
 
 const ESCAPED_HELP: &str =

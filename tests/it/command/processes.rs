@@ -211,6 +211,26 @@ each_kind_and_shell! {
     stopped_command_ends_all_processes: End::CommandStopped,
 }
 
+/// The step survives TERM. The service has its own process group, but no `timeout`.
+#[tokio::test]
+async fn failed_script_ends_its_timeout_steps_before_the_release() {
+    const SCRIPT: &str = "bash -c 'set -m; (while [ -e work ]; do sleep 0.2; done) & echo $! >service'
+        timeout 100 sh work & read _";
+    let ends = [("exit 3", 3), ("kill -KILL $$", 137)];
+    join_all(ends.map(async |(end, code)| {
+        let cluster = Cluster::start(1).await;
+        let server = &cluster.servers[0];
+        let script = format!("{SCRIPT}; {end}");
+        let mut holder = Holder::start(&cluster, "run job --grace 100s", "sh", &script).await;
+        holder.send_line();
+        until("the release", async || server.value("redlock:job").await.is_none()).await;
+        assert!(!holder.runs("worker"), "{end}: the step works without the lock");
+        assert!(holder.has("term") && holder.runs("service"), "{end}");
+        assert_eq!(holder.exit_code().await, Some(code), "{end}");
+    }))
+    .await;
+}
+
 #[tokio::test]
 async fn filter_of_a_finished_job_completes_despite_a_signal() {
     let cluster = Cluster::start(1).await;

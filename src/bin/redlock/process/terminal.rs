@@ -63,22 +63,20 @@ impl Drop for BorrowedTerminal {
     }
 }
 
-/// Set if Ctrl-C has ended the program of a script.
+/// Set if Ctrl-C has killed the program.
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Must be called if the signal INT has ended the program. In a script, Ctrl-C must also end the script, which has not received the signal if the program
-/// had the terminal.
-pub(crate) fn interrupt_script(program_had_terminal: bool) {
-    if is_available() && getpgrp() != getpid() {
-        IS_INTERRUPTED.store(true, Ordering::Relaxed);
-        if program_had_terminal {
-            let _ = kill_current_process_group(Signal::INT);
-        }
+/// Call this if Ctrl-C has killed the program. It must also end the calling script or the typed loop. A script
+/// has not received the signal if the program had borrowed the terminal.
+pub(crate) fn interrupt_caller(had_borrowed_terminal: bool) {
+    IS_INTERRUPTED.store(true, Ordering::Relaxed);
+    if had_borrowed_terminal {
+        let _ = kill_current_process_group(Signal::INT);
     }
 }
 
-/// Ends this process with the signal INT, if Ctrl-C has ended the program of a script. After a normal exit, even with the code 130, bash would continue the
-/// script.
+/// Ends this process with the signal INT, if Ctrl-C has killed the program. After a normal exit, even with the
+/// code 130, bash would continue its script or loop.
 pub(crate) fn end_as_interrupted() {
     if IS_INTERRUPTED.load(Ordering::Relaxed) {
         end_by(Signal::INT);
