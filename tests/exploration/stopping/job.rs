@@ -1,10 +1,10 @@
 use redlock_quorum::{Once, Redlock, RunError};
 
-async fn migrate(
+async fn backfill(
     redlock: &Redlock,
     copy_table: impl AsyncFn(u32),
 ) -> Result<Once<Result<(), &'static str>>, RunError> {
-    let migrated = redlock.once("migrate").slot("v42").no_overlap().wait().run(async |lock| {
+    let done = redlock.once("backfill").slot("v42").no_overlap().wait().run(async |lock| {
         for table in 0..3 {
             if lock.is_shutting_down() {
                 return Err("stopped early"); // `Ok` would record the job as done
@@ -13,5 +13,5 @@ async fn migrate(
         }
         Ok(())
     });
-    migrated.await
+    done.await
 }

@@ -194,12 +194,12 @@ mod job {
     #[tokio::test(start_paused = true)]
     async fn recipe_waits_for_another_version() {
         let nodes = redlock_quorum::testing::MemoryNodes::new(3);
-        let earlier = nodes.redlock().once("migrate").slot("v41").no_overlap();
+        let earlier = nodes.redlock().once("backfill").slot("v41").no_overlap();
         let start = tokio::time::Instant::now();
         tokio::spawn(earlier.run(|_lock| sleep(secs(60))));
         sleep(secs(1)).await;
-        let migrated = migrate(&nodes.redlock(), async |_table| assert!(start.elapsed() >= secs(60))).await;
-        assert_eq!(migrated.expect("a quorum"), Once::Ran(Ok(())));
+        let done = backfill(&nodes.redlock(), async |_table| assert!(start.elapsed() >= secs(60))).await;
+        assert_eq!(done.expect("a quorum"), Once::Ran(Ok(())));
     }
 
     #[test]
@@ -217,8 +217,8 @@ mod job {
                     sleep(ms(1_500)).await;
                     first.shutdown(secs(5)).await
                 };
-                let _ = futures::future::join(migrate(&first, copy_table), shut_down).await;
-                while migrate(&process.redlock(), copy_table).await.is_err() {}
+                let _ = futures::future::join(backfill(&first, copy_table), shut_down).await;
+                while backfill(&process.redlock(), copy_table).await.is_err() {}
             });
             simulation.run_to_end(secs(600));
             assert_eq!(*copied.borrow(), [true; 3]);

@@ -38,7 +38,8 @@ impl Machine<'_> {
         let folder = self.0.servers[0].directory();
         for (program, work) in [
             ("report", "true"),
-            ("migrate", "sleep 0.3"),
+            ("migrate", "[ -e tables ] || { sleep 0.3; echo created >> log; touch tables; }"),
+            ("backfill", "sleep 0.3"),
             ("export", "sleep 0.1"),
             ("serve", "true"),
             ("worker", "exec sleep 60"),
@@ -79,29 +80,60 @@ async fn recipe_of_a_cron_job_runs_it_on_one_of_five_machines() {
 }
 
 #[tokio::test]
-async fn recipe_of_a_migration_starts_all_replicas_after_it() {
+async fn recipe_of_a_cron_job_repeats_a_killed_run() {
     let cluster = Cluster::start(1).await;
     let machine = Machine(&cluster);
-    let line = recipe("redlock once migrate");
-    all_succeed((0..3).map(|_| machine.start(&line)).collect()).await;
-    assert_eq!(machine.log(), ["migrate", "serve", "serve", "serve"]);
+    machine.install("report", "echo started >> log; exec sleep 60");
+    let line = format!("exec {}", recipe("redlock once report"));
+    let mut killed = machine.start(&line);
+    until("the report runs", async || machine.log() == ["report", "started"]).await;
+    killed.kill().expect("it runs");
+    killed.wait().expect("started");
+    machine.install("report", "echo sent >> log");
+    all_succeed(vec![machine.start(&line)]).await;
+    assert_eq!(machine.log().pop().as_deref(), Some("sent"));
 }
 
 #[tokio::test]
-async fn recipe_of_a_migration_waits_for_the_previous_version() {
+async fn recipe_of_a_migration_also_migrates_a_recreated_database() {
     let cluster = Cluster::start(1).await;
     let machine = Machine(&cluster);
-    machine.install("migrate", "timeout 60 sh -c 'until [ -e go ]; do sleep 0.05; done'");
-    let line = recipe("redlock once migrate");
+    let line = recipe("redlock run migrate");
+    for _database in 0..2 {
+        all_succeed((0..3).map(|_| machine.start(&line)).collect()).await;
+        let mut log = machine.log();
+        log.retain(|line| line != "migrate");
+        assert_eq!(log, ["created", "serve", "serve", "serve"]);
+        for file in ["tables", "log"] {
+            std::fs::remove_file(cluster.servers[0].directory().join(file)).expect("a file");
+        }
+    }
+}
+
+#[tokio::test]
+async fn recipe_of_a_backfill_runs_it_on_one_of_three_machines() {
+    let cluster = Cluster::start(1).await;
+    let machine = Machine(&cluster);
+    let line = recipe("redlock once backfill");
+    all_succeed((0..3).map(|_| machine.start(&line)).collect()).await;
+    assert_eq!(machine.log(), ["backfill"]);
+}
+
+#[tokio::test]
+async fn recipe_of_a_backfill_waits_for_the_previous_version() {
+    let cluster = Cluster::start(1).await;
+    let machine = Machine(&cluster);
+    machine.install("backfill", "timeout 60 sh -c 'until [ -e go ]; do sleep 0.05; done'");
+    let line = recipe("redlock once backfill");
     let old = machine.start(&line);
-    until("the old version migrates", async || machine.log() == ["migrate"]).await;
+    until("the old version runs", async || machine.log() == ["backfill"]).await;
     let new = machine.start(&line.replace("v42", "v43"));
     let server = &cluster.servers[0];
-    until("the new one waits", async || server.type_in("EXISTS redlock#wait:once:migrate").await).await;
-    assert_eq!(machine.log(), ["migrate"]);
+    until("the new one waits", async || server.type_in("EXISTS redlock#wait:once:backfill").await).await;
+    assert_eq!(machine.log(), ["backfill"]);
     std::fs::write(server.directory().join("go"), "").expect("a file");
     all_succeed(vec![old, new]).await;
-    assert_eq!(machine.log().len(), 4);
+    assert_eq!(machine.log(), ["backfill"; 2]);
 }
 
 #[tokio::test]
@@ -110,7 +142,7 @@ async fn recipe_of_a_cron_job_runs_again_after_a_hung_run() {
     let machine = Machine(&cluster);
     machine.install("report", "sleep 100");
     let line = recipe("redlock once report");
-    let hung = machine.start(&line.replace("--max-time 1h", "--max-time 1s"));
+    let hung = machine.start(&line.replace("--max-time 15m", "--max-time 1s"));
     assert_eq!(output_of(hung).await.status.code(), Some(124));
     machine.install("report", "echo sent >> log");
     all_succeed(vec![machine.start(&line)]).await;

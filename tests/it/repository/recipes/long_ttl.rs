@@ -1,7 +1,8 @@
 use std::time::Duration;
 
-use redlock_quorum::RedlockBuilder;
+use redlock_quorum::{RedlockBuilder, RestartProtection};
 
 fn with_long_ttl(builder: RedlockBuilder) -> RedlockBuilder {
-    builder.max_ttl(Duration::from_secs(60)).ttl(Duration::from_secs(60))
+    let minute = Duration::from_secs(60);
+    builder.max_ttl(minute).ttl(minute).restart_protection(RestartProtection::Strict)
 }

@@ -1,7 +1,7 @@
 //! Recipes of docs/recipes.md, each under the fault that it is for. Except for `elections.rs`, the other
 //! files in this folder are the displayed code.
 //!
-//! The fencing recipe for SQL needs a database, so its test is in `examples/fenced_store`.
+//! The recipes with SQL statements need a database, so their tests are in `examples/fenced_store`.
 
 mod elections;
 
@@ -11,6 +11,7 @@ fn tested_recipes_are_the_displayed_code() {
     for code in [
         include_str!("mark.rs"),
         include_str!("pay.rs"),
+        include_str!("migrate.rs"),
         include_str!("export.rs"),
         include_str!("import.rs"),
         include_str!("lead.rs"),
@@ -30,6 +31,7 @@ fn tested_recipes_are_the_displayed_code() {
 }
 
 mod mark {
+    use redlock_quorum::AcquireError;
     use redlock_quorum::testing::MemoryNodes;
     use tokio::time::sleep;
 
@@ -49,22 +51,37 @@ mod mark {
             sleep(Duration::from_secs(601)).await;
         }
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn lock_of_a_dead_caller_is_not_taken_for_the_mark() {
+        let nodes = MemoryNodes::new(3);
+        let redlock = nodes.redlock();
+        nodes.hold("once:seen:42", Duration::from_secs(10));
+        let result = is_first_in_an_hour(&redlock, "42").await;
+        assert!(matches!(result, Err(RunError::Acquire(AcquireError::Held(_)))), "{result:?}");
+        sleep(Duration::from_secs(10)).await;
+        assert!(is_first_in_an_hour(&redlock, "42").await.expect("the lock has expired"));
+    }
 }
 
 mod payment {
-    use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+    use std::cell::Cell;
 
-    use redlock_quorum::testing::MemoryNodes;
+    use redlock_quorum::testing::{MemoryNodes, Partition};
     use tokio::time::{sleep, timeout};
+
+    use crate::common::{MINUTE, secs};
 
     include!("pay.rs");
 
-    static CHARGES: AtomicU32 = AtomicU32::new(0);
+    thread_local! {
+        static CHARGES: Cell<u32> = const { Cell::new(0) };
+    }
 
-    /// The bank takes the money at once, and replies after more than one `ttl`.
-    async fn charge(_order: String) -> Result<(), String> {
-        CHARGES.fetch_add(1, SeqCst);
-        sleep(Duration::from_secs(15)).await;
+    /// The bank takes the money immediately, and replies after more than one `ttl`.
+    async fn charge(_request_key: String) -> Result<(), String> {
+        CHARGES.set(CHARGES.get() + 1);
+        sleep(secs(15)).await;
         Ok(())
     }
 
@@ -72,13 +89,94 @@ mod payment {
     async fn request_repeated_after_a_dropped_handler_charges_once() {
         let nodes = MemoryNodes::new(3);
         let (here, there) = (nodes.redlock(), nodes.redlock());
-        let request = async |redlock| pay(redlock, "order".to_owned(), "key").await.expect("all nodes run");
-        timeout(Duration::from_secs(1), request(&here)).await.expect_err("the browser gives up");
-        assert_eq!(CHARGES.load(SeqCst), 1);
-        assert_eq!(tokio::join!(request(&here), request(&there)), ("already paid", "already paid"));
-        assert_eq!(CHARGES.load(SeqCst), 1);
-        sleep(Duration::from_secs(3600)).await;
+        let request = async |redlock| pay(redlock, "key".to_owned()).await.ok();
+        timeout(secs(1), request(&here)).await.expect_err("the browser gives up");
+        assert_eq!(CHARGES.get(), 1);
+        assert_eq!(request(&there).await, None, "the charge outlasts the timeout");
+        sleep(secs(6)).await;
+        let answers = tokio::join!(request(&here), request(&there));
+        assert_eq!(answers, (Some("already paid"), Some("already paid")));
+        assert_eq!(CHARGES.get(), 1);
+        sleep(secs(3600)).await;
         assert_eq!(nodes.keys(0), [""; 0], "the record costs no memory after its hour");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_abandoned_in_an_outage_is_not_charged_later() {
+        let nodes = MemoryNodes::new(1);
+        let redlock = nodes.redlock();
+        nodes.stop(0);
+        timeout(secs(1), pay(&redlock, "key".to_owned())).await.expect_err("the browser gives up");
+        sleep(secs(10)).await;
+        nodes.start(0);
+        sleep(MINUTE).await;
+        assert_eq!(CHARGES.get(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn charge_that_loses_its_lock_is_reported_as_paid() {
+        let nodes = MemoryNodes::new(1);
+        let redlock = nodes.redlock();
+        let outage = async {
+            sleep(secs(1)).await;
+            nodes.partition(&redlock, [0], Partition::CommandsLost);
+        };
+        let (answer, ()) = tokio::join!(pay(&redlock, "key".to_owned()), outage);
+        assert_eq!(answer.expect("the charge has succeeded"), "paid");
+    }
+}
+
+mod migration {
+    use std::cell::RefCell;
+
+    use redlock_quorum::RunError;
+    use redlock_quorum::testing::{MemoryNodes, Partition};
+    use tokio::time::sleep;
+
+    use crate::common::{MINUTE, secs};
+
+    include!("migrate.rs");
+
+    /// The versions that were committed. Each takes longer than the default `acquire_timeout`.
+    #[derive(Default)]
+    struct Database(RefCell<Vec<usize>>);
+
+    impl Database {
+        async fn apply_missing_versions(&self) -> Result<(), Error> {
+            let first_missing = self.0.borrow().len();
+            for version in first_missing..3 {
+                sleep(MINUTE).await;
+                self.0.borrow_mut().push(version);
+            }
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replicas_migrate_once_and_again_for_a_recreated_database() {
+        let nodes = MemoryNodes::new(3);
+        for database in [Database::default(), Database::default()] {
+            let start_replica = async || {
+                migrate(&nodes.redlock(), database.apply_missing_versions()).await.expect("all nodes run");
+                assert_eq!(*database.0.borrow(), [0, 1, 2]);
+            };
+            tokio::join!(start_replica(), start_replica(), start_replica());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn partitioned_replica_fails_and_the_next_one_continues() {
+        let (nodes, database) = (MemoryNodes::new(3), Database::default());
+        let (here, there) = (nodes.redlock(), nodes.redlock());
+        let take_over = async {
+            sleep(secs(90)).await;
+            nodes.partition(&here, 0..3, Partition::CommandsLost);
+            migrate(&there, database.apply_missing_versions()).await
+        };
+        let (first, second) = tokio::join!(migrate(&here, database.apply_missing_versions()), take_over);
+        assert!(first.is_err_and(|error| matches!(error.downcast_ref(), Some(RunError::Lost))));
+        second.expect("the lock has expired");
+        assert_eq!(*database.0.borrow(), [0, 1, 2]);
     }
 }
 
@@ -336,6 +434,18 @@ mod long_ttl {
         assert!(stopped.is_finished() && !continued.is_finished());
         assert!(matches!(stopped.await, Ok(Err(RunError::Lost))));
         assert!(matches!(continued.await, Ok(Ok(Finished::Lost(())))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_client_after_an_empty_restart_waits_for_the_holder() {
+        let nodes = MemoryNodes::like_production(1, 0);
+        let holder = connect(with_long_ttl(nodes.builder())).await;
+        let guard = holder.mutex("report").acquire().await.expect("free");
+        nodes.partition(&holder, [0], Partition::CommandsLost);
+        nodes.restart_empty(0);
+        let rival = connect(with_long_ttl(nodes.builder())).await;
+        let _next = rival.mutex("report").wait_forever().acquire().await.expect("the node runs");
+        assert!(!guard.is_valid(), "two holders");
     }
 
     #[tokio::test(start_paused = true)]

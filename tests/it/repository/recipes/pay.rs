@@ -4,15 +4,12 @@ use redlock_quorum::{Once, Redlock};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-async fn pay(
-    redlock: &Redlock,
-    order: String,
-    request_key: &str,
-) -> Result<&'static str, Error> {
-    let hour = Duration::from_secs(3600);
-    let payment = redlock.once("payment").slot(request_key).remember(hour).wait();
+async fn pay(redlock: &Redlock, request_key: String) -> Result<&'static str, Error> {
+    let payment = redlock.once("payment").slot(&request_key).remember(Duration::from_secs(3600));
+    // Without a timeout, a request could be charged long after its customer has given up.
+    let payment = payment.wait().acquire_timeout(Duration::from_secs(5));
     // The task continues if the web server drops this handler.
-    let task = tokio::spawn(payment.run(|_lock| charge(order)));
+    let task = tokio::spawn(payment.run_to_end(|_lock| charge(request_key)));
     Ok(match task.await?? {
         Once::Ran(Ok(())) | Once::NotRecorded(Ok(())) => "paid",
         Once::Ran(Err(_)) | Once::NotRecorded(Err(_)) => "failed: send the request again",
