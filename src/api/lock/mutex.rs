@@ -12,25 +12,39 @@ use crate::client::kinds::{mutex, rwlock};
 use crate::client::request::{Access, LockRequest};
 use crate::error::{AcquireError, InspectError};
 
-/// A lock on one resource. Creating it does no I/O. Await [`acquire`](Mutex::acquire), [`try_acquire`](Mutex::try_acquire) or
-/// [`run`](Mutex::run) to use it. A mutex can be cloned and used any number of times.
+/// A lock on one resource. Creating it does no I/O, and it can be cloned and used any number of times.
 ///
-/// The futures of these calls do not borrow the mutex. So you can write `redlock.mutex("a").acquire()` in a `select!`, or spawn it as a task.
-///
-/// All settings are optional. An invalid setting is reported by the next call that needs it, with its name, its value and the limit.
+/// [`run`](Mutex::run) waits for the lock, renews it while you work, and releases it:
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # use std::time::Duration;
 /// # let redlock = redlock_quorum::testing::MemoryNodes::new(3).redlock();
+/// # async fn send_invoice() {}
 /// let mutex = redlock.mutex("invoices/42").acquire_timeout(Duration::from_secs(2));
-/// let _guard = mutex.acquire().await?;
-/// // Other clients cannot acquire invoices/42 until the guard is dropped.
+/// mutex.run(async |_lock| send_invoice().await).await?;
 /// # Ok(())
 /// # }
 /// ```
 ///
+/// # A lock can be lost
+///
+/// Unlike a mutex in memory, this one can end while you work: if Redis is unreachable for several seconds, if this
+/// process is paused, or if the keys are deleted. Another client can then get it.
+///
+/// * [`run`](Mutex::run) cancels your work, and returns [`RunError::Lost`](crate::RunError::Lost).
+/// * The guard of [`acquire`](Mutex::acquire) stops nothing. Pass your work to [`Guard::run_until_lost`].
+/// * Neither stops a request in flight. If a late write would do harm, use a [`FencedMutex`](crate::FencedMutex).
+///
+/// [Before production](crate::guide::production) lists the common mistakes.
+///
+/// # Futures and settings
+///
+/// The futures of a mutex do not borrow it. So you can write `redlock.mutex("a").acquire()` in a `select!`, or spawn
+/// it as a task.
+///
+/// All settings are optional. An invalid setting is reported by the next call that needs it, with its name, its value and the limit.
 /// The compiler warns of a setting that has no effect:
 ///
 /// ```compile_fail

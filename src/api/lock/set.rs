@@ -23,6 +23,8 @@ use crate::protocol::settings::check_resource_count;
 /// Clients with overlapping sets never wait for each other forever, if each of them names all its resources
 /// in one call. So do not wait for a lock while you hold another one.
 ///
+/// While a set waits for one lock, it keeps those that sort before it. So it can delay callers that need only those.
+///
 /// * [`acquire`](MutexAll::acquire) takes one round trip if all resources are free. After an error, the client holds none of the locks.
 /// * [`try_acquire`](MutexAll::try_acquire) takes one round trip for each free resource. If several clients try at the same time, and no other
 ///   client holds a lock, one of them normally succeeds.

@@ -32,7 +32,7 @@ impl fmt::Display for Skipped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Skipped::Done => "the job is done",
-            Skipped::Running => "another machine is running the job",
+            Skipped::Running => "another machine is running the job, or an earlier slot of it",
         })
     }
 }
