@@ -2,7 +2,7 @@
 //! `delays` measures how soon clients learn about changes.
 //!
 //! The results on one Redis server are also compared with a lock that is written by hand with the `redis` crate. This ratio
-//! depends little on the machine, so a lower one than the stored one means that this library became slower.
+//! depends on the machine, so compare it only with a run of another commit on the same one.
 
 use std::time::{Duration, Instant};
 
@@ -17,10 +17,7 @@ mod delays;
 /// The median of these rounds is printed.
 const ROUNDS: usize = 11;
 const ROUND_TIME: Duration = Duration::from_secs(1);
-
-/// How many locks this library acquires while the `redis` crate acquires 100, with one and with 64 callers. Measured with one
-/// Redis 7.0 server on an idle machine with two processors (AMD EPYC). Update these numbers if a change makes them better.
-const STORED_RATIOS: [(usize, u128); 2] = [(1, 91), (64, 110)];
+const CALLERS: [usize; 2] = [1, 64];
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
@@ -29,7 +26,7 @@ async fn main() {
         return;
     }
     let in_memory = MemoryNodes::new(3).redlock();
-    for (callers, _) in STORED_RATIOS {
+    for callers in CALLERS {
         let mut rates = Vec::new();
         for _ in 0..ROUNDS {
             rates.push(
@@ -47,7 +44,7 @@ async fn compare_with_redis_crate(address: &str) {
     let redlock = Redlock::connect(address).await.expect("the server replies");
     let client = redis::Client::open(format!("redis://{address}")).expect("a valid address");
     let connection = client.get_multiplexed_async_connection().await.expect("the server replies");
-    for (callers, stored) in STORED_RATIOS {
+    for callers in CALLERS {
         let (mut rates, mut ratios) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
             // Both in the same second, so that a slow moment of the machine affects both.
@@ -59,10 +56,7 @@ async fn compare_with_redis_crate(address: &str) {
             ratios.push(rate * 100 / by_hand);
         }
         let (rate, ratio) = (median(&mut rates), median(&mut ratios));
-        println!(
-            "1 Redis server, {}: {rate} locks/s, {ratio} % of the redis crate (stored: {stored} %)",
-            in_words(callers)
-        );
+        println!("1 Redis server, {}: {rate} locks/s, {ratio} % of the redis crate", in_words(callers));
     }
 }
 
