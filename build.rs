@@ -32,13 +32,21 @@ fn rewrite_links(mut page: &str) -> String {
         && let Some((target, after)) = tail.split_once(')')
     {
         rewritten += before;
-        rewritten += &match rustdoc_target(target) {
+        rewritten += &match item(label, target).or_else(|| rustdoc_target(target)) {
             Some(target) => format!("[{label}]({target})"),
             None => format!("{label} (`{}` in the repository)", target.trim_start_matches("../")),
         };
         page = after;
     }
     rewritten + page
+}
+
+/// A page links an item of the API to its source file, with the item's name as the label.
+fn item(label: &str, target: &str) -> Option<String> {
+    let name = label.strip_prefix('`')?.strip_suffix('`')?;
+    let file = target.strip_prefix("../src/")?;
+    let module = if file.starts_with("testing/") { "crate::testing" } else { "crate" };
+    Some(format!("{module}::{name}"))
 }
 
 /// Returns `None` for a file that is not part of the rustdoc.

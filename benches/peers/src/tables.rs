@@ -43,7 +43,7 @@ pub enum Table {
 
 pub struct Row {
     pub line: String,
-    round_trip: Option<Duration>,
+    case: Case,
     /// Our share of the rate that the network allows, if the table shows it.
     percent_of_limit: Option<u32>,
 }
@@ -80,8 +80,7 @@ impl Table {
                  |--:|--:|--:|--:|--:|--:|--:|"
             }
             Table::Persistence => {
-                "| servers | callers | persistence | redlock-quorum | rslock | ratio | flush in ms |\n\
-                 |--:|--:|---|--:|--:|--:|--:|"
+                "| servers | callers | persistence | ratio to rslock | flush in ms |\n|--:|--:|---|--:|--:|"
             }
         }
     }
@@ -116,19 +115,25 @@ impl Table {
             Table::Persistence => (persistence_cells(case).await?, None),
         };
         let line = format!("| {} | {} |", self.first_cells(case), cells.join(" | "));
-        Ok(Row { line, round_trip: case.layout.round_trip, percent_of_limit })
+        Ok(Row { line, case, percent_of_limit })
     }
 
     /// Of the rows for the fast network, keeps only the one that is farthest from its limit.
     pub fn for_page(self, rows: &[Row]) -> String {
         let (mut fast, mut shown): (Vec<_>, Vec<_>) =
-            rows.iter().partition(|row| row.round_trip == FAST_NETWORK);
+            rows.iter().partition(|row| row.case.layout.round_trip == FAST_NETWORK);
+        shown.retain(|row| self != Table::Network || is_typical(row.case));
         fast.retain(|row| row.percent_of_limit.is_some());
         shown.extend(fast.into_iter().min_by_key(|row| row.percent_of_limit));
         let mut lines = vec![self.header()];
         lines.extend(shown.iter().map(|row| row.line.as_str()));
         lines.join("\n")
     }
+}
+
+/// The rows of `network` that users need: one caller shows what each fault costs, and 16 what concurrency does.
+fn is_typical(case: Case) -> bool {
+    case.layout.servers == 3 && (case.load.callers() == 1 || case.layout.health == Health::Healthy)
 }
 
 /// Returns when fenced locks can be measured.
@@ -217,11 +222,16 @@ fn loopback_cases() -> Vec<Case> {
 }
 
 async fn loopback_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
+    let (ours, rslock) = loopback_turns(case, network).await?;
+    Ok(vec![rate_and_wait(&ours), rate_and_wait(&rslock), ratio(&ours, &rslock)])
+}
+
+/// Returns our turns, and those of rslock.
+async fn loopback_turns(case: Case, network: &mut Network) -> Result<(Vec<Turn>, Vec<Turn>)> {
     // Without a network, Nagle's algorithm can save more than it costs.
     let rslock = |nodelay| Peer::Rslock { nodelay, max_backoff: DEFAULT_BACKOFF };
     let [ours, rslock @ ..] = case.rounds(network, PAIRS, [Peer::Mutex, rslock(true), rslock(false)]).await?;
-    let rslock = better(rslock, median_rate);
-    Ok(vec![rate_and_wait(&ours), rate_and_wait(&rslock), ratio(&ours, &rslock)])
+    Ok((ours, better(rslock, median_rate)))
 }
 
 fn process_cases() -> Vec<Case> {
@@ -253,10 +263,10 @@ fn persistence_cases() -> Vec<Case> {
 /// Starts its own servers, so that no row inherits a log.
 async fn persistence_cells(case: Case) -> Result<Vec<String>> {
     let mut flushes = time_flushes()?;
-    let mut cells = loopback_cells(case, &mut Network::start(case.persistence)?).await?;
+    let (ours, rslock) = loopback_turns(case, &mut Network::start(case.persistence)?).await?;
     flushes.extend(time_flushes()?);
-    cells.push(short(median(flushes) * 1e3));
-    Ok(cells)
+    // No rates: readers would compare them with those of other tables, which are from other runs.
+    Ok(vec![ratio(&ours, &rslock), short(median(flushes) * 1e3)])
 }
 
 fn redsync(layout: Layout, fail_fast: bool, max_backoff: u64) -> Peer {

@@ -4,6 +4,13 @@
 //! Copy this file to your `tests` folder, and adapt `LOCK_KEY` and the first three functions. The leader must
 //! write about every 50 ms, or an overlap can fall between two writes. No supervisor restarts a replica that
 //! exits. Each test needs both replicas to lead after a fault, or one could hide that the other has given up.
+//!
+//! Like the example in `src`, your service must accept its addresses and its lease as settings. The suite must be
+//! able to read the term and the replica of each write, and to count the rejected ones. The example's store is a
+//! Redis server. If yours differs, also adapt the test that stops it.
+//!
+//! After each fault, the work must resume. The comment of each test says what else it checks. The suite does not
+//! imitate silent packet loss: `Partition::CommandsLost` of the module `testing` does.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -16,7 +16,6 @@ fn tested_recipes_are_the_displayed_code() {
         include_str!("import.rs"),
         include_str!("lead.rs"),
         include_str!("tick.rs"),
-        include_str!("replace.rs"),
         include_str!("shard.rs"),
         include_str!("long_ttl.rs"),
         include_str!("limit.rs"),
@@ -28,6 +27,7 @@ fn tested_recipes_are_the_displayed_code() {
     ] {
         assert!(page.contains(code), "the page does not display this code:\n{code}");
     }
+    assert!(crate::repository::tidy::read("docs/coming-from.md").contains(include_str!("replace.rs")));
 }
 
 mod mark {
