@@ -9,6 +9,7 @@ mod elections;
 fn tested_recipes_are_the_displayed_code() {
     let page = crate::repository::tidy::read("docs/recipes.md");
     for code in [
+        include_str!("hourly.rs"),
         include_str!("mark.rs"),
         include_str!("pay.rs"),
         include_str!("migrate.rs"),
@@ -28,6 +29,22 @@ fn tested_recipes_are_the_displayed_code() {
         assert!(page.contains(code), "the page does not display this code:\n{code}");
     }
     assert!(crate::repository::tidy::read("docs/coming-from.md").contains(include_str!("replace.rs")));
+}
+
+mod hourly_job {
+    use redlock_quorum::testing::MemoryNodes;
+
+    include!("hourly.rs");
+
+    #[tokio::test(start_paused = true)]
+    async fn job_runs_after_the_lock_of_a_dead_machine_expires() {
+        let nodes = MemoryNodes::new(3);
+        let redlock = nodes.redlock();
+        nodes.hold("once:report", Duration::from_secs(10));
+        every_hour(&redlock).await.expect("all nodes run");
+        let keys = nodes.keys(0);
+        assert!(keys.iter().any(|key| key.starts_with("redlock#done:report:")), "{keys:?}");
+    }
 }
 
 mod mark {
