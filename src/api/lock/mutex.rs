@@ -44,7 +44,8 @@ use crate::error::{AcquireError, InspectError};
 /// The futures of a mutex do not borrow it. So you can write `redlock.mutex("a").acquire()` in a `select!`, or spawn
 /// it as a task.
 ///
-/// All settings are optional. An invalid setting is reported by the next call that needs it, with its name, its value and the limit.
+/// All settings are optional. An invalid setting is reported by the next call that needs it, with its name, its value
+/// and the limit.
 /// The compiler warns of a setting that has no effect:
 ///
 /// ```compile_fail
