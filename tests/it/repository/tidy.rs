@@ -268,7 +268,7 @@ fn used_modules(line: &str) -> Vec<&str> {
 
 fn is_test(file: &Path) -> bool {
     let name = file.file_stem().unwrap_or_default().to_string_lossy();
-    name == "conformance" || name.ends_with("_tests")
+    name.ends_with("_tests")
 }
 
 fn files(paths: &[&str]) -> Vec<PathBuf> {

@@ -129,3 +129,6 @@ pub(crate) enum ScriptCall {
     /// With its text, because the server does not know the script, or the user may not call scripts by hash.
     Eval,
 }
+
+#[cfg(all(test, unix))]
+mod scripts_tests;

@@ -1,4 +1,4 @@
-//! Rules of the scripts that the random commands of `conformance.rs` reach rarely or never.
+//! Rules of the scripts that the random commands of `conformance_tests.rs` reach rarely or never.
 //!
 //! A script learns of a restart or a failover only from its arguments. So these tests pass another `run_id`
 //! or epoch to the same server. Instead of waiting, they change the stored times.

@@ -3,7 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `cluster.rs` | reads how a Redis Cluster divides the keys between its servers |
-//! | `directory.rs` | asks Sentinels or the members of a cluster which server is the master |
+//! | `directory/` | asks Sentinels or the members of a cluster which server is the master |
 //! | `votes.rs` | makes all clients of a cluster use the same number of votes |
 //! | `discovery.rs` | connects to the master, and notices when it is replaced |
 

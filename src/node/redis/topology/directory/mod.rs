@@ -495,5 +495,4 @@ mod tests {
 }
 
 #[cfg(all(test, unix))]
-#[path = "safety_tests.rs"]
 mod safety_tests;

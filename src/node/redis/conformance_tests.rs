@@ -44,9 +44,6 @@ use redis::aio::MultiplexedConnection;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{oneshot, watch};
 
-#[path = "scripts/scripts_tests.rs"]
-mod scripts;
-
 /// The server's clock only moves when the test moves it, so every answer can be compared.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
