@@ -19,10 +19,10 @@ use crate::values::{escaped_name, permits};
 Examples:
   # the same line in the crontab of every machine; one machine sends the report
   # --max-time ends a hung run: set it far above the longest normal one
-  */5 * * * *  redlock once report --every 5m --no-overlap --max-time 1h -- /srv/report.sh
+  0 * * * *  redlock once report --every 1h --no-overlap --max-time 15m --wait -- /srv/report.sh
 
-  # a migration in the start script of every replica; one runs it, the others wait
-  redlock once migrate --slot v42 --no-overlap --wait -- ./manage.py migrate
+  # a migration in the start script of every replica; one runs it at a time, and the database records its version
+  redlock run migrate -- ./manage.py migrate
 
   # one worker runs, the others wait until it ends
   redlock run worker --forward-to program -- celery -A shop worker
@@ -35,7 +35,7 @@ Examples:
   redlock run catalog --write -- ./import
 
   # who runs the report, and has it run?
-  redlock status report --every 5m
+  redlock status report --every 1h
 
   # find a stuck lock, and delete it
   redlock list
