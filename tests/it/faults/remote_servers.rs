@@ -13,7 +13,7 @@ use redlock_quorum::{AnyLock, Once, Redlock, RedlockBuilder, RestartProtection};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{connected, secs};
+use crate::common::{all_executed, connected, ms, secs};
 
 /// Less than the default `max_ttl`, because a server is older than the test knows. Far above the wait on loopback.
 const REMOTE_WAIT: Duration = secs(8);
@@ -48,18 +48,23 @@ fn rivals(redlock: &Redlock) -> [(AnyLock, AnyLock); 6] {
     ]
 }
 
-/// `former` holds each kind of lock, leads, and runs a job. Right afterwards, `fault` strikes, and a new client with
-/// default settings wants all of them.
-async fn assert_one_holder(former: &Redlock, nodes: &str, fault: impl Future<Output = ()>) {
-    let leadership = promptly(former.election("scheduler").campaign()).await.expect("no other candidate");
+/// Clients of `former_nodes` hold each kind of lock, lead, and run a job. When they are idle, `fault` strikes, and a
+/// new client of `nodes` with default settings wants all of them.
+async fn assert_one_holder(former_nodes: &str, nodes: &str, fault: impl Future<Output = ()>) {
+    // A leader renews earlier, and would reveal the restart to the other holders of its client.
+    let (leader, former) = join(first_client(former_nodes), first_client(former_nodes)).await;
+    let leadership = promptly(leader.election("scheduler").campaign()).await.expect("no other candidate");
     let guards =
-        join_all(rivals(former).map(async |(held, _)| promptly(held.acquire()).await.expect("free"))).await;
+        join_all(rivals(&former).map(async |(held, _)| promptly(held.acquire()).await.expect("free"))).await;
     let (started, job) = oneshot::channel();
     tokio::spawn(former.once("report").slot("1").run(async |lock| {
         let _ = started.send(lock);
         std::future::pending::<()>().await;
     }));
     let job = promptly(job).await.expect("the job runs");
+    // After 50 ms, a holder begins to watch its keys. It then sends nothing until its renewal.
+    sleep(ms(100)).await;
+    join(all_executed(&leader), all_executed(&former)).await;
 
     fault.await;
     let next = by_default(nodes).connect_lazy().expect("valid settings");
@@ -87,12 +92,11 @@ async fn empty_restart_beside_idle_holders_gives_one_holder() {
         let hosts: Vec<_> = (0..count).map(|_| host()).collect();
         let mut cluster = Cluster { servers: join_all(hosts.iter().map(Server::start_on)).await };
         let nodes = cluster.addresses().join(",");
-        let former = first_client(&nodes).await;
         let fault = async {
             join_all(hosts.iter().zip(&mut cluster.servers).map(|(host, server)| replace(host, server)))
                 .await;
         };
-        assert_one_holder(&former, &nodes, fault).await;
+        assert_one_holder(&nodes, &nodes, fault).await;
     }
 }
 
@@ -104,12 +108,12 @@ async fn empty_restart_beside_partitioned_holders_gives_one_holder() {
     let mut server = Server::start_on(&host).await;
     let relay = Rewriter::before(&server, &[]).await;
     let network = Proxy::before(relay.port()).await;
-    let (former, nodes) = (first_client(&network.address()).await, server.address());
+    let nodes = server.address();
     let fault = async {
         network.hold(Direction::BOTH);
         replace(&host, &mut server).await;
     };
-    assert_one_holder(&former, &nodes, fault).await;
+    assert_one_holder(&network.address(), &nodes, fault).await;
 }
 
 /// Connects to servers of which the last has just started. Each kind of try must succeed right afterwards.
