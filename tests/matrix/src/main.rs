@@ -32,7 +32,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::executor::block_on;
 use tokio::sync::Semaphore;
@@ -96,8 +96,9 @@ fn matrix() -> ExitCode {
             }
             Ok(None) => println!("skipped {cell:39} needs Redis 8.4 or Valkey 9"),
             Err(reason) => {
-                println!("FAILED  {cell:39} {reason}");
-                failed.lock().expect("not poisoned").push(cell.to_string());
+                let line = format!("FAILED  {cell:39} {reason}");
+                println!("{line}");
+                failed.lock().expect("not poisoned").push(line);
             }
         }
     };
@@ -110,7 +111,11 @@ fn matrix() -> ExitCode {
     });
     let failed = failed.into_inner().expect("not poisoned");
     let (passed, seconds) = (passed.into_inner(), started.elapsed().as_secs());
-    println!("\n{passed} cells passed and {} failed in {seconds} s {}", failed.len(), failed.join(" "));
+    println!("\n{passed} cells passed and {} failed in {seconds} s", failed.len());
+    // A shortened log keeps only the end of a long report.
+    for line in &failed {
+        eprintln!("{line}");
+    }
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -121,10 +126,18 @@ fn run_apart(cell: Cell, load: &Path, released: Option<&Path>) -> Result<Option<
         runtime.expect("a runtime").block_on(run::run(cell, load, released))
     };
     let builder = thread::Builder::new().name(cell.to_string());
+    let (started, wall_clock) = (Instant::now(), SystemTime::now());
     let result = thread::scope(|scope| builder.spawn_scoped(scope, run).expect("a thread").join());
-    result.map_err(|panic| match panic.downcast::<String>() {
-        Ok(message) => *message,
-        Err(panic) => panic.downcast_ref::<&str>().copied().unwrap_or("a panic").to_owned(),
+    result.map_err(|panic| {
+        let reason = match panic.downcast::<String>() {
+            Ok(message) => *message,
+            Err(panic) => panic.downcast_ref::<&str>().copied().unwrap_or("a panic").to_owned(),
+        };
+        // Servers expire keys by the wall clock, so a jump can cause any violation.
+        match (wall_clock + started.elapsed()).elapsed().unwrap_or_else(|behind| behind.duration()) {
+            jump if jump.as_secs() > 0 => format!("this machine's clock jumped by {jump:.1?}; {reason}"),
+            _ => reason,
+        }
     })
 }
 
