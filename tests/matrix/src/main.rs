@@ -112,7 +112,7 @@ fn matrix() -> ExitCode {
     let failed = failed.into_inner().expect("not poisoned");
     let (passed, seconds) = (passed.into_inner(), started.elapsed().as_secs());
     println!("\n{passed} cells passed and {} failed in {seconds} s", failed.len());
-    // A shortened log keeps only the end of a long report.
+    // Repeated at the end, because CI may truncate a long report.
     for line in &failed {
         eprintln!("{line}");
     }
@@ -126,7 +126,7 @@ fn run_apart(cell: Cell, load: &Path, released: Option<&Path>) -> Result<Option<
         runtime.expect("a runtime").block_on(run::run(cell, load, released))
     };
     let builder = thread::Builder::new().name(cell.to_string());
-    let (started, wall_clock) = (Instant::now(), SystemTime::now());
+    let (started, started_by_wall_clock) = (Instant::now(), SystemTime::now());
     let result = thread::scope(|scope| builder.spawn_scoped(scope, run).expect("a thread").join());
     result.map_err(|panic| {
         let reason = match panic.downcast::<String>() {
@@ -134,10 +134,12 @@ fn run_apart(cell: Cell, load: &Path, released: Option<&Path>) -> Result<Option<
             Err(panic) => panic.downcast_ref::<&str>().copied().unwrap_or("a panic").to_owned(),
         };
         // Servers expire keys by the wall clock, so a jump can cause any violation.
-        match (wall_clock + started.elapsed()).elapsed().unwrap_or_else(|behind| behind.duration()) {
-            jump if jump.as_secs() > 0 => format!("this machine's clock jumped by {jump:.1?}; {reason}"),
-            _ => reason,
+        let expected = started_by_wall_clock + started.elapsed();
+        let jump = SystemTime::now().duration_since(expected).unwrap_or_else(|behind| behind.duration());
+        if jump < Duration::from_secs(1) {
+            return reason;
         }
+        format!("this machine's clock jumped by {jump:.1?}; {reason}")
     })
 }
 
