@@ -72,6 +72,10 @@ mod spooler;
 #[cfg(feature = "simulation")]
 mod checkout;
 
+// Written for 5b9c9a7.
+#[cfg(feature = "log")]
+mod newsletter;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
