@@ -57,7 +57,9 @@ impl Election {
     /// Waits until this process is elected, runs `lead`, and resigns when `lead` returns. Returns the value of `lead`.
     ///
     /// `lead` must return when the leadership is lost. Its value is then dropped, and it is called again when this process is elected again.
-    /// To lead only once, use [`run_to_end`](Election::run_to_end).
+    /// Unlike the async [`run`](crate::Election::run), this also happens if `lead` has not seen the loss: nothing
+    /// can stop synchronous code, so it may have continued beside the next leader. To lead only once, and always
+    /// get the value, use [`run_to_end`](Election::run_to_end).
     ///
     /// # Errors
     ///

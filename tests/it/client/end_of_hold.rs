@@ -76,7 +76,9 @@ fn left_on(nodes: &MemoryNodes) -> Left {
 
 mod asynchronous {
     use std::sync::LazyLock;
+    use std::time::Duration;
 
+    use futures::FutureExt;
     use redlock_quorum::{Election, OnceJob};
     use tokio::runtime::Runtime;
 
@@ -129,12 +131,19 @@ mod asynchronous {
 
     #[test]
     fn each_verb_of_an_election_reports_work_that_stops_at_the_loss() {
-        let kind: Kind<Redlock, Election> =
-            ("election", |redlock| redlock.election("a").hold_at_most(MINUTE));
-        let verbs: [Verb<Election>; 3] = [
-            ("run", |election| wait(election.run(work!(async))), "Ok(())", Keys),
-            ("try_run", |election| wait(election.try_run(work!(async))), "Err(Lost)", Keys),
-            ("run_to_end", |election| wait(election.run_to_end(work!(async))), "Ok(Held(()))", Nothing),
+        // This verb campaigns again, and only the shutdown ends that.
+        let run = |(redlock, election): (Redlock, Election)| {
+            wait(election.run(async |leader| {
+                work_until(|| leader.is_lost());
+                redlock.shutdown(Duration::ZERO).now_or_never();
+            }))
+        };
+        let kind: Kind<Redlock, (Redlock, Election)> =
+            ("election", |redlock| (redlock.clone(), redlock.election("a").hold_at_most(MINUTE)));
+        let verbs: [Verb<(Redlock, Election)>; 3] = [
+            ("run", run, "Err(Closed)", Keys),
+            ("try_run", |(_, election)| wait(election.try_run(work!(async))), "Err(Lost)", Keys),
+            ("run_to_end", |(_, election)| wait(election.run_to_end(work!(async))), "Ok(Held(()))", Nothing),
         ];
         assert_table(connect, &[kind], &verbs);
     }

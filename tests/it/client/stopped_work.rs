@@ -1,10 +1,11 @@
 //! Synchronous work that ends after the loss is signalled, while the lock is still valid.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use futures::FutureExt;
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{Finished, LockHandle, Once, RedlockBuilder, Renewal, RunError, Skipped};
+use redlock_quorum::{Finished, LeaderHandle, LockHandle, Once, RedlockBuilder, Renewal, RunError, Skipped};
 use tokio::time::{advance, sleep};
 
 use crate::common::{MINUTE, ms, secs};
@@ -97,6 +98,36 @@ async fn run_to_end_records_no_job_that_stops_without_its_lock() {
         });
         assert_eq!(run.await.expect("free"), Once::NotRecorded(()));
         assert_eq!(job.wait().run(async |_| ()).await.expect("free"), Once::Ran(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_campaigns_again_only_if_it_has_seen_the_loss() {
+    type Check = fn(&LeaderHandle) -> bool;
+    // Whether the check shows the loss to the work.
+    let checks: [(Check, bool); 7] = [
+        (|leader| !leader.is_leader(), true),
+        (LeaderHandle::is_lost, true),
+        (|leader| leader.remaining().is_zero(), true),
+        (|leader| leader.lost().now_or_never().is_some(), true),
+        (|leader| leader.proclaim("a").now_or_never().is_some_and(|result| result.is_err()), true),
+        (|leader| leader.run_until_lost(async {}).now_or_never().is_some_and(|result| result.is_err()), true),
+        (|leader| !leader.is_shutting_down(), false),
+    ];
+    for (row, (check, shows_loss)) in checks.into_iter().enumerate() {
+        let election = MemoryNodes::new(3).redlock().election("a");
+        let terms = Cell::new(0);
+        let run = election.run(async |leader| {
+            terms.set(terms.get() + 1);
+            if terms.get() > 1 {
+                return Ok(());
+            }
+            // A synchronous step outlasts the renew deadline, but not the lease.
+            advance(secs(7)).now_or_never();
+            assert!(!election.status().is_leader() && check(&leader), "row {row}");
+            Err("the value of the first term")
+        });
+        assert_eq!(run.await.expect("elected").is_ok(), shows_loss, "row {row}");
     }
 }
 
