@@ -1,7 +1,7 @@
 //! What happens to the servers in each cell. If the manual promises locks in the middle of an event, the event waits for progress
 //! there.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use harness::cluster::RedisCluster;
@@ -39,7 +39,9 @@ pub(crate) async fn prepare(cell: Cell, servers: &mut Servers) {
     }
 }
 
-pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clients) {
+/// If the event restarts servers with their data, returns how long the longest restart took.
+pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clients) -> Option<Duration> {
+    let mut longest_restart = None;
     let Cell(deployment, event) = cell;
     let has_three_votes = deployment == Deployment::ClusterThreeVotes;
     match (event, servers) {
@@ -60,11 +62,15 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             join_all(servers.iter_mut().map(Server::restart_empty)).await;
         }
 
-        (Event::DurableRestart, servers) => restart_with_data(servers.masters()).await,
+        (Event::DurableRestart, servers) => {
+            longest_restart = Some(restart_with_data(servers.masters()).await)
+        }
         (Event::RollingRestart | Event::SlowRollingRestart, servers) => {
             let pause = Duration::from_secs(if event == Event::RollingRestart { 0 } else { 5 });
             for server in servers.masters() {
+                let stopped = Instant::now();
                 server.restart_with_its_data(DURABLE).await;
+                longest_restart = longest_restart.max(Some(stopped.elapsed()));
                 sleep(pause).await;
             }
         }
@@ -74,18 +80,20 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             servers.first().kill();
             clients.recovery("while a server is down").await;
             match event {
-                Event::DownAndRestart => restart_with_data(&mut servers.masters()[1..2]).await,
+                Event::DownAndRestart => {
+                    longest_restart = Some(restart_with_data(&mut servers.masters()[1..2]).await)
+                }
                 _ => servers.masters()[1].restart_empty().await,
             }
         }
         (Event::OneStaysDown, servers) => {
             servers.first().kill();
-            restart_with_data(&mut servers.masters()[1..]).await;
+            longest_restart = Some(restart_with_data(&mut servers.masters()[1..]).await);
         }
         // All masters restart while no client runs for as long as `max_ttl`.
         (Event::ShortLivedClients, servers) => {
             clients.tell("only scripts").await;
-            restart_with_data(servers.masters()).await;
+            longest_restart = Some(restart_with_data(servers.masters()).await);
             clients.tell("reset").await;
             clients.repeat("lacking scripts", "progress of the scripts").await;
             clients.tell(&format!("deploy {}", servers.nodes(cell))).await;
@@ -247,12 +255,16 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
         }
         _ => unreachable!("{cell} is not in the matrix"),
     }
+    longest_restart
 }
 
-async fn restart_with_data(servers: &mut [Server]) {
+/// Returns how long the restart took.
+async fn restart_with_data(servers: &mut [Server]) -> Duration {
+    let stopped = Instant::now();
     servers.iter_mut().for_each(Server::kill);
     sleep(DOWN).await;
     join_all(servers.iter_mut().map(|server| server.restart_with_its_data(DURABLE))).await;
+    stopped.elapsed()
 }
 
 /// The current turns last until the keys have moved, and then end at once. So the releases can reach the new master while the waiters

@@ -50,7 +50,8 @@ plain/fenced   4 kinds (mutex, set, semaphore, job) / 2 kinds (fenced mutex, ele
 lost           of how many kinds the holder lost its lock
 no lock        the longest time in which no client got a busy lock; new clients: the same for those that start every 3 s
 during→after   commands and connects per second and node; open: connections per node at the end
-rwlock         the holds of readers and writers";
+rwlock         the holds of readers and writers
+restart        the longest time from the stop of a server until it had loaded its data";
 
 struct Options {
     cells: Vec<Cell>,

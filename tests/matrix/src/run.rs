@@ -8,13 +8,15 @@ use tokio::time::sleep;
 
 use crate::cells::{Cell, Deployment, Event};
 use crate::clients::Clients;
-use crate::events::DOWN;
 use crate::readers::Readers;
 use crate::servers::{Servers, Traffic};
 use crate::{LOAD, events, shipped, slots};
 
 /// Longer than the `ttl`, so that a lock that is no longer renewed is lost within this time.
 const AFTERWARDS: Duration = Duration::from_secs(11);
+
+/// Held locks survive a restart that takes at most this long: docs/guarantees.md#cost-of-a-failure.
+const MAX_RESTART: Duration = Duration::from_secs(4);
 
 /// The bounds for the whole load, for each node. They catch a client that spins or leaks connections.
 const MAX_DURING: Traffic = Traffic { commands: 3_000, connects: 200, open: 100 };
@@ -47,13 +49,11 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
     if cell.1 != Event::StartWithOneDown {
         clients.tell("measure").await;
     }
-    let outage = match &mut servers {
-        Servers::Shipped(servers) => shipped::cause(cell.1, servers, &mut clients, &mut readers).await,
-        servers => {
-            events::cause(cell, servers, &mut clients).await;
-            None
-        }
+    let restart = match &mut servers {
+        Servers::Shipped(servers) => Some(shipped::cause(cell.1, servers, &mut clients, &mut readers).await),
+        servers => events::cause(cell, servers, &mut clients).await,
     };
+    let restart = restart.map(describe_restart).unwrap_or_default();
     clients.recovery("after the event").await;
     let recovered = servers.counters().await;
     sleep(AFTERWARDS).await;
@@ -63,8 +63,7 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
 
     let measurements = clients.ask("measurements").await;
     if cell.keeps_locks() && !measurements.starts_with("lost 0/0 ") {
-        let outage = outage.map(|real| format!(" after an outage of {real:.1?} (planned: {DOWN:?})"));
-        panic!("a lock has ended{}: {measurements}", outage.unwrap_or_default());
+        panic!("a lock has ended: {measurements}{restart}");
     }
     let during = bounded(cell, recovered.since(&before), MAX_DURING, "during the event");
     let afterwards = bounded(cell, at_the_end.since(&recovered), MAX_AFTERWARDS, "afterwards");
@@ -75,7 +74,15 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
         "0" => String::new(),
         count => format!("  {count} overlaps within the documented exception"),
     };
-    Some(format!("{measurements}  {commands}  {connects}  rwlock {rwlock_holds:3}{excused}"))
+    Some(format!("{measurements}  {commands}  {connects}  rwlock {rwlock_holds:3}{excused}{restart}"))
+}
+
+/// A stalled disk or a busy machine can delay a restart so much that the library need not keep its locks.
+fn describe_restart(longest: Duration) -> String {
+    if longest <= MAX_RESTART {
+        return format!("  restart {longest:.1?}");
+    }
+    format!("  restart {longest:.1?}, which is longer than the {MAX_RESTART:?} that the manual allows")
 }
 
 /// Returns the traffic for each node.

@@ -29,39 +29,33 @@ fn has_logged_a_batch(server: &ShippedServer) -> bool {
         .any(|commands| commands.contains("PEXPIREAT") && commands.matches("redlock:Part").count() > 1)
 }
 
-/// Returns the outage, if the event stops a majority. On a busy machine, it is much longer than [`DOWN`].
+/// Returns how long the longest restart took. On a busy machine, that is much longer than [`DOWN`].
 pub(crate) async fn cause(
     event: Event,
     servers: &mut [ShippedServer],
     clients: &mut Clients,
     readers: &mut Readers,
-) -> Option<Duration> {
+) -> Duration {
     match event {
-        Event::RollingRestart => {
-            restart_in_turn(servers).await;
-            None
-        }
-        Event::MajorityRestart => Some(restart_together(&mut servers[1..]).await),
-        Event::DurableRestart => Some(crash(servers).await),
+        Event::RollingRestart => restart_in_turn(servers).await,
+        Event::MajorityRestart => restart_together(&mut servers[1..]).await,
+        Event::DurableRestart => crash(servers).await,
         // Only a restart reads the rewritten log.
         Event::LogRewrite => {
             join_all(servers.iter().map(next_rewrite)).await;
-            Some(crash(servers).await)
+            crash(servers).await
         }
-        Event::PasswordRotation => {
-            rotate_password(servers, clients, readers).await;
-            None
-        }
+        Event::PasswordRotation => rotate_password(servers, clients, readers).await,
         _ => unreachable!("{event:?} does not apply to the shipped servers"),
     }
 }
 
-async fn restart_in_turn(servers: &mut [ShippedServer]) {
-    for server in servers {
-        server.shut_down().await;
-        sleep(DOWN).await;
-        server.start_again().await;
+async fn restart_in_turn(servers: &mut [ShippedServer]) -> Duration {
+    let mut longest = Duration::ZERO;
+    for server in servers.chunks_mut(1) {
+        longest = longest.max(restart_together(server).await);
     }
+    longest
 }
 
 async fn restart_together(servers: &mut [ShippedServer]) -> Duration {
@@ -91,12 +85,16 @@ async fn next_rewrite(server: &ShippedServer) {
 }
 
 /// The three steps of the README.
-async fn rotate_password(servers: &mut [ShippedServer], clients: &mut Clients, readers: &mut Readers) {
+async fn rotate_password(
+    servers: &mut [ShippedServer],
+    clients: &mut Clients,
+    readers: &mut Readers,
+) -> Duration {
     const NEW: &str = "rotated";
-    set_passwords(servers, PASSWORD, Some(NEW)).await;
+    let first = set_passwords(servers, PASSWORD, Some(NEW)).await;
     clients.recovery("with a second password").await;
 
-    set_passwords(servers, NEW, Some(PASSWORD)).await;
+    let second = set_passwords(servers, NEW, Some(PASSWORD)).await;
     clients.recovery("with the old password").await;
     readers.progress("with the old password").await;
     readers.deploy(&nodes(servers));
@@ -104,17 +102,22 @@ async fn rotate_password(servers: &mut [ShippedServer], clients: &mut Clients, r
     clients.tell("retire").await;
     clients.progress("with the new password").await;
 
-    set_passwords(servers, NEW, None).await;
+    let third = set_passwords(servers, NEW, None).await;
     for server in servers {
         let login = server.ask_without_login(&["AUTH", "locks", PASSWORD]).await;
         assert_eq!(login.expect_err("the old password is removed").code(), Some("WRONGPASS"));
     }
+    first.max(second).max(third)
 }
 
-async fn set_passwords(servers: &mut [ShippedServer], first: &'static str, second: Option<&'static str>) {
+async fn set_passwords(
+    servers: &mut [ShippedServer],
+    first: &'static str,
+    second: Option<&'static str>,
+) -> Duration {
     for server in &mut *servers {
         server.password = first;
         server.second_password = second;
     }
-    restart_in_turn(servers).await;
+    restart_in_turn(servers).await
 }
