@@ -80,7 +80,8 @@ impl Table {
                  |--:|--:|--:|--:|--:|--:|--:|"
             }
             Table::Persistence => {
-                "| servers | callers | persistence | ratio to rslock | flush in ms |\n|--:|--:|---|--:|--:|"
+                "| servers | callers | persistence | redlock-quorum | ratio to rslock | flush in ms |\n\
+                 |--:|--:|---|--:|--:|--:|"
             }
         }
     }
@@ -265,8 +266,8 @@ async fn persistence_cells(case: Case) -> Result<Vec<String>> {
     let mut flushes = time_flushes()?;
     let (ours, rslock) = loopback_turns(case, &mut Network::start(case.persistence)?).await?;
     flushes.extend(time_flushes()?);
-    // No rates: readers would compare them with those of other tables, which are from other runs.
-    Ok(vec![ratio(&ours, &rslock), short(median(flushes) * 1e3)])
+    // Only our rate shows what `always` costs: it slows rslock down as much, so the ratio stays near 1.
+    Ok(vec![rate_and_wait(&ours), ratio(&ours, &rslock), short(median(flushes) * 1e3)])
 }
 
 fn redsync(layout: Layout, fail_fast: bool, max_backoff: u64) -> Peer {
