@@ -26,6 +26,21 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run
 
+  # Only root can create the network and PID namespaces that some tests need, so the job `check` skips these tests.
+  tests-as-root:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v6
+      - uses: mamba-org/setup-micromamba@v3
+      - name: Run the tests, and fail if one is skipped
+        shell: bash # with pipefail
+        run: |
+          sudo env "HOME=$HOME" "PATH=$PATH" tests/run | tee "$RUNNER_TEMP/tests.log"
+          if grep '^skipped' "$RUNNER_TEMP/tests.log"; then exit 1; fi
+
+  # Ends with histories from new seeds. The log says how to replay each finding.
   long-tests:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-24.04
