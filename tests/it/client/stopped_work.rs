@@ -10,9 +10,9 @@ use tokio::time::{advance, sleep};
 
 use crate::common::{MINUTE, ms, secs};
 
-const MARGIN: Duration = secs(59);
+const MARGIN: Duration = secs(56);
 
-/// Its locks are lost after 400 ms, and valid for almost a minute.
+/// Its locks are lost after about 3 s, and valid for almost a minute.
 fn builder() -> RedlockBuilder {
     MemoryNodes::new(1).builder().max_ttl(MINUTE).ttl(MINUTE).margin(MARGIN).renewal(Renewal::Never)
 }
@@ -150,7 +150,7 @@ fn blocking_leader_is_lost_only_if_it_has_seen_the_loss() {
     for looks in [true, false] {
         let nodes = MemoryNodes::new(1);
         let redlock = nodes.builder().max_ttl(MINUTE).connect_blocking().expect("valid");
-        let election = redlock.election("a").lease(MINUTE).renew_deadline(secs(1)).retry(ms(100));
+        let election = redlock.election("a").lease(MINUTE).renew_deadline(secs(4)).retry(ms(100));
         let result = election.try_run(|leader| {
             nodes.stop(0);
             while election.status().is_leader() {

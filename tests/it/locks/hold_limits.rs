@@ -56,7 +56,7 @@ async fn release_with_hold_at_least_is_done_after_an_outage() {
 
 async fn lock_with_hold_at_most_ends_while_the_guard_exists(backend: Backend) {
     // The second limit needs a renewal.
-    for (limit, at_least) in [(secs(3), secs(2)), (secs(6), SHORT_TTL)] {
+    for (limit, at_least) in [(secs(3), secs(2)), (SHORT_TTL + secs(2), SHORT_TTL)] {
         let nodes = backend.start(3).await;
         let (ours, theirs) = (nodes.redlock().await, nodes.redlock().await);
         let start = Instant::now();

@@ -7,12 +7,12 @@ use futures::future::join;
 use harness::pausable::PausableClient;
 use harness::proxy::Proxy;
 use harness::sentinels::{DividedNetwork, MASTER, Watched, address};
-use harness::{Cluster, PROMPT, over, promptly, soon, until, until_within};
+use harness::{Cluster, PROMPT, SHORT_TTL, over, promptly, soon, until, until_within};
 use redlock_quorum::{AcquireError, ConnectError, FencingToken, Redlock, RedlockBuilder, RestartProtection};
 
 use crate::common::busy_locks::{Busy, PLAIN};
 
-/// The ttl of all locks, and the `max_ttl`.
+/// The ttl and the `max_ttl` of locks that a failover must end. A test that must keep a lock uses [`SHORT_TTL`].
 const TTL: Duration = Duration::from_secs(1);
 
 /// The Sentinels replace a master that does not answer for this time.
@@ -22,7 +22,7 @@ const DOWN_AFTER: Duration = Duration::from_millis(500);
 const SETTLED: Duration = Duration::from_secs(2);
 
 /// Upper limit for a failover and the wait after it.
-const FAILOVER: Duration = Duration::from_secs(20);
+const FAILOVER: Duration = Duration::from_secs(40);
 
 fn builder(address: String) -> RedlockBuilder {
     over([address]).restart_protection(RestartProtection::Standard).ttl(TTL).max_ttl(TTL)
@@ -30,9 +30,13 @@ fn builder(address: String) -> RedlockBuilder {
 
 /// Connects as soon as the Sentinels name a master that is not too new.
 async fn connect(address: String) -> Redlock {
+    connect_with_ttl(address, TTL).await
+}
+
+async fn connect_with_ttl(address: String, ttl: Duration) -> Redlock {
     let started = Instant::now();
     loop {
-        match builder(address.clone()).connect().await {
+        match builder(address.clone()).ttl(ttl).max_ttl(ttl).connect().await {
             Ok(redlock) => return redlock,
             Err(error) => assert!(started.elapsed() < FAILOVER, "{error}"),
         }
@@ -124,13 +128,11 @@ async fn client_paused_during_a_failover_cannot_use_the_former_master() {
     let newcomer = connect(watched.address()).await;
     let paused = PausableClient::connect(builder(watched.address())).await;
     paused.pause().await;
+    // The Sentinel must not make the former master a replica, however long the next steps take.
+    watched.master.type_in::<()>("ACL SETUSER default -replicaof -slaveof").await;
     watched.fail_over().await;
     let guard = soon(FAILOVER, newcomer.mutex("job").acquire()).await.expect("the new master grants it");
-    assert_eq!(
-        watched.master.info("replication", "role").await,
-        "master",
-        "the machine is too slow for this test"
-    );
+    assert_eq!(watched.master.info("replication", "role").await, "master");
     // Stop the Sentinel. Otherwise, it could tell the client about the new master before the former master replies.
     watched.sentinels[0].process.stop();
     let mutex = paused.mutex("job");
@@ -182,7 +184,7 @@ async fn thawed_client_gets_a_lock_with_its_first_call() {
 /// The master has never changed, but the Sentinels no longer know this.
 #[tokio::test]
 async fn sentinel_reset_is_named_and_ends_no_lock() {
-    const TTL: Duration = Duration::from_secs(8);
+    const TTL: Duration = SHORT_TTL;
     let watched = Watched::start(1, PROMPT).await;
     let client = || builder(watched.address()).ttl(TTL).max_ttl(TTL).connect_lazy().expect("valid settings");
     let mut busy = Busy::start([client(), client()]).await;
@@ -229,7 +231,8 @@ async fn killed_master_is_replaced_by_its_replica() {
 async fn failover_of_one_of_three_nodes_loses_no_lock() {
     let (mut watched, others) = join(Watched::start(1, DOWN_AFTER), Cluster::start(2)).await;
     let nodes = [vec![watched.address()], others.addresses()].concat();
-    let redlock = promptly(over(nodes).ttl(TTL).max_ttl(TTL).connect()).await.expect("a majority");
+    let redlock =
+        promptly(over(nodes).ttl(SHORT_TTL).max_ttl(SHORT_TTL).connect()).await.expect("a majority");
     let node = async || redlock.diagnose().await.nodes()[0].clone();
     until("all nodes can vote", async || node().await.can_vote()).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
@@ -271,7 +274,7 @@ async fn operator_replaces_a_master_that_is_cut_off_with_a_holder() {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 async fn sentinels_replace_a_master_that_is_cut_off_with_a_holder() {
-    let promote = async |network: &DividedNetwork| network.is_promoted_at(1, 6 * FAILOVER).await;
+    let promote = async |network: &DividedNetwork| network.is_promoted_at(1, 3 * FAILOVER).await;
     holder_beyond_the_cut_loses_its_lock_first(promote).await;
 }
 
@@ -281,14 +284,15 @@ async fn sentinels_replace_a_master_that_is_cut_off_with_a_holder() {
 async fn master_that_a_minority_has_promoted_is_not_used() {
     let network = DividedNetwork::start().await;
     let (here, there) = network.watched.sentinels.split_at(2);
-    let holder = connect(address(here)).await;
+    let holder = connect_with_ttl(address(here), SHORT_TTL).await;
     let guard = soon(PROMPT, holder.mutex("job").acquire()).await.expect("the master grants it");
     network.cut(&[0, 1], &[2]);
     network.fail_over_at(2).await;
+    // By then, the promoted server's copy of the key has expired, too.
     until_within(FAILOVER, "a client would trust a majority", async || {
         let master: HashMap<String, String> =
             there[0].type_in("SENTINEL MASTER mymaster").await.expect("the Sentinel answers");
-        master["role-reported-time"].parse::<u64>().is_ok_and(|age| age > 7_000)
+        master["role-reported-time"].parse::<u64>().is_ok_and(|age| Duration::from_millis(age) > SHORT_TTL)
     })
     .await;
     let Err(error) = builder(address(there)).connect().await else { panic!("connected") };
@@ -297,7 +301,7 @@ async fn master_that_a_minority_has_promoted_is_not_used() {
 
     // The first Sentinel learns about the new master later than the second one.
     network.cut(&[0], &[2]);
-    let rival = connect(address(there)).await;
+    let rival = connect_with_ttl(address(there), SHORT_TTL).await;
     let second = soon(FAILOVER, rival.mutex("job").acquire()).await.expect("the new master grants it");
     assert!(!guard.is_valid(), "two clients hold the lock");
     drop(second);

@@ -130,8 +130,7 @@ async fn read_only_client_stores_nothing() {
         command
             .args(arguments)
             .env("REDLOCK_NODES", &address)
-            .env("REDLOCK_MAX_TTL", "4s")
-            .env("REDLOCK_TTL", "4s");
+            .envs(["REDLOCK_TTL", "REDLOCK_MAX_TTL"].map(|name| (name, format!("{:?}", super::TTL))));
         let output = promptly(command.output()).await.expect("started");
         assert!(output.status.success(), "{output:?}");
     }

@@ -99,10 +99,10 @@ async fn moved_vote_counts_once(moved: &str, from: usize, to: usize) {
     let mut busy = busy(&address).await;
     let holder = connect(&address).await;
     let guard = soon(FAILOVER, holder.fenced_mutex("held").acquire()).await.expect("free");
-    until("all nodes have the key", async || {
-        cluster.masters[from].keys().await.iter().any(|key| key.ends_with(":held"))
-    })
-    .await;
+    for master in &cluster.masters {
+        until("each node has the key", async || master.keys().await.iter().any(|key| key.ends_with(":held")))
+            .await;
+    }
     let started = Instant::now();
     cluster.move_slot(moved, &cluster.masters[from], &cluster.masters[to]).await;
 
