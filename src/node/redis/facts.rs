@@ -37,7 +37,7 @@ pub(super) async fn of_unconnected(node: &NodeContext, state: &ConnectionState) 
             "use the same votes in all clients. With votes=3, put the hash slots 252, 12447 and 8382 on three \
              different masters: see docs/cluster.md"
         }
-        None => "correct the list of nodes: only independent masters can vote",
+        None => "correct the list of nodes",
     };
     Facts::Down {
         can_never_vote: state.is_unfit().then_some(advice),

@@ -186,7 +186,8 @@ async fn login_errors_say_what_to_do() {
     let server = Server::start_with(&["--requirepass", "p@ss,word"]).await;
     let address = server.address();
     let missing = refused(&*address).await;
-    assert!(missing.contains("a password is required"), "{missing}");
+    let remedy = "a password is required (put it in the address, or set password_file,";
+    assert!(missing.contains(remedy), "{missing}");
     let wrong = refused(format!("redis://:secret@{address}")).await;
     assert!(wrong.contains("wrong user name or password") && wrong.contains("write @ as %40"), "{wrong}");
 

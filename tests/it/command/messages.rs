@@ -244,6 +244,49 @@ async fn server_that_is_listed_twice_is_reported() {
 }
 
 #[tokio::test]
+async fn warning_about_a_listed_replica_is_one_cause_and_one_advice() {
+    let cluster = Cluster::start(3).await;
+    cluster.servers[2].type_in::<()>("REPLICAOF 127.0.0.1 1").await;
+    // The program runs until its input is closed, so the warning cannot come too late.
+    let mut command = tokio::process::Command::from(redlock(&cluster));
+    command.args(["run", "a", "--", "cat"]).stdin(Stdio::piped()).stderr(Stdio::piped());
+    let mut command = command.kill_on_drop(true).spawn().expect("started");
+    let mut messages = BufReader::new(command.stderr.take().expect("a pipe")).lines();
+    let replica = format!("redlock: {}: ", cluster.addresses()[2]);
+    let warning = loop {
+        let line = promptly(messages.next_line()).await.expect("UTF-8").expect("a message");
+        if let Some(warning) = line.strip_prefix(&replica) {
+            break warning.to_owned();
+        }
+    };
+    let parts: Vec<_> = warning.split(": ").collect();
+    assert!(
+        matches!(parts[..], [cause, "correct the list of nodes"] if cause.starts_with("is a replica")),
+        "{warning}"
+    );
+}
+
+#[tokio::test]
+async fn missing_password_names_a_variable_that_works() {
+    let server = Server::start_with(&["--requirepass", "secret"]).await;
+    let list = async |variable: &str, value: &std::ffi::OsStr| {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+        command.arg("list").env("REDLOCK_NODES", server.address()).env(variable, value);
+        let output = promptly(command.output()).await.expect("started");
+        (output.status.success(), String::from_utf8(output.stderr).expect("UTF-8"))
+    };
+    // A natural guess, but no setting.
+    let (has_worked, error) = list("REDLOCK_PASSWORD", "secret".as_ref()).await;
+    assert!(!has_worked && error.contains("a password is required"), "{error}");
+
+    let advised = error.split(' ').find(|word| word.starts_with("REDLOCK_")).expect(&error);
+    let file = server.directory().join("password");
+    std::fs::write(&file, "secret").expect("a file");
+    let (has_worked, error) = list(advised, file.as_ref()).await;
+    assert!(has_worked, "{advised}: {error}");
+}
+
+#[tokio::test]
 async fn waiting_command_names_the_server_that_refuses_locks() {
     let cluster = Cluster::start(1).await;
     cluster.servers[0].type_in::<()>("CONFIG SET maxmemory 1").await;

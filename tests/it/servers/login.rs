@@ -255,10 +255,8 @@ async fn sentinel_password_is_read_from_a_file_at_each_connect() {
     let node = NodeConfig::new(&address);
 
     let error = refusal(builder(node.clone())).await;
-    assert!(
-        error.contains("a password is required (set sentinel_password or sentinel_password_file)"),
-        "{error}"
-    );
+    let remedy = "(set sentinel_password or sentinel_password_file, or REDLOCK_SENTINEL_PASSWORD_FILE if";
+    assert!(error.contains("a password is required") && error.contains(remedy), "{error}");
     let with_file = builder(node.clone()).sentinel_password_file(&of_sentinel);
     save(&of_sentinel, "");
     let error = refusal(with_file.clone()).await;

@@ -152,6 +152,17 @@ async fn info_without_uptime_is_named_as_the_cause_of_the_wait() {
 }
 
 #[tokio::test]
+async fn negative_uptime_names_the_clock_and_no_missing_field() {
+    let server = Server::start().await;
+    // The second rule keeps the length of the reply.
+    let rules = &[("uptime_in_seconds:", "uptime_in_seconds:-1"), ("uptime_in_days", "uptime_in_da")];
+    let service = Rewriter::before(&server, rules).await;
+    let diagnosis = connect(service.address()).await.diagnose().await;
+    assert!(has_finding(&diagnosis, Severity::Warning, "its clock was set back"), "{diagnosis:#}");
+    assert!(!has_finding(&diagnosis, Severity::Warning, "does not contain"), "{diagnosis:#}");
+}
+
+#[tokio::test]
 async fn hidden_field_of_info_is_a_finding() {
     let server = Server::start_with(&["--maxmemory", "50mb", "--maxmemory-policy", "volatile-lru"]).await;
     for (rules, severity, what) in [

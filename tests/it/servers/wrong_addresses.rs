@@ -65,9 +65,9 @@ async fn replica_cannot_vote() {
     promptly(cluster.builder().connect()).await.expect("two masters");
     cluster.servers[2].kill();
     let replicas = unfit(cluster.builder().connect()).await;
-    let reason = "is a replica: only a master can vote. If you have Sentinels, list them: \
-                  redis+sentinel://host1,host2/mymaster. Otherwise, use the address of the master. Behind a proxy such as \
-                  HAProxy, a failover can give two holders: set min-replicas-to-write on the servers";
+    let reason = "is a replica, and only a master can vote (list its Sentinels as \
+                  redis+sentinel://host1,host2/mymaster, or else the master itself; behind a proxy, a \
+                  failover can give two holders)";
     assert_eq!(replicas, [(cluster.servers[1].address(), reason.to_owned())]);
     without_quorum(redlock.mutex("one-master").acquire_timeout(SHORT_WAIT)).await;
     cluster.assert_nothing_left().await;

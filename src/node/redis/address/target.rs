@@ -132,9 +132,15 @@ impl Target {
     pub(crate) fn explain_rejection(&self) -> String {
         let login = self.info.redis_settings();
         let (username, Some(password)) = (login.username().unwrap_or_default(), login.password()) else {
-            let settings =
-                if self.is_sentinel { " (set sentinel_password or sentinel_password_file)" } else { "" };
-            return format!("a password is required{settings}");
+            // A builder and a file have the same names. The variable is read only by `from_env`.
+            let (settings, variable) = if self.is_sentinel {
+                ("set sentinel_password or sentinel_password_file", "REDLOCK_SENTINEL_PASSWORD_FILE")
+            } else {
+                ("put it in the address, or set password_file", "REDLOCK_PASSWORD_FILE")
+            };
+            return format!(
+                "a password is required ({settings}, or {variable} if the settings come from variables)"
+            );
         };
         match &self.login {
             Some(source) => return source.explain_rejection(password),

@@ -398,7 +398,9 @@ pub(crate) async fn slot_map(
         Ok(Some((Wire::ServerError(error), _))) => {
             let details = error.details().unwrap_or_default();
             Err(HandshakeError::Because(if details.contains("cluster support disabled") {
-                "is not in a Redis Cluster: write redis:// instead of redis+cluster://".to_owned()
+                "is not in a Redis Cluster: write redis:// instead of redis+cluster://; behind a proxy such as \
+                 Envoy, use the address of the Redis server"
+                    .to_owned()
             } else {
                 format!("{} {details}", error.code())
             }))
