@@ -53,7 +53,7 @@ impl JobStatus {
         self.record.as_ref()?.by.as_deref()
     }
 
-    /// The name of the [lock](JobStatus::lock), for example `once:migrate:v42`. The commands `redlock status` and `redlock release` take this name.
+    /// The name of the [lock](JobStatus::lock), for example `once:backfill:v42`. The commands `redlock status` and `redlock release` take this name.
     pub fn lock_name(&self) -> &str {
         &self.lock_name
     }

@@ -24,8 +24,8 @@ use crate::protocol::wire::HashTag;
 /// Creates the error for an address from what it must be.
 type Refusal<'a> = &'a dyn Fn(&str) -> SettingsError;
 
-const TLS_IS_DISABLED: &str = "without TLS, because the feature `tls` is not enabled. If the program already \
-    uses rustls, a second provider can make it panic: enable `tls-no-provider` instead, and call \
+const TLS_IS_DISABLED: &str = "without TLS, because the feature `tls` is not enabled. If the program has \
+    aws-lc, `tls` can make its other TLS clients panic: enable `tls-no-provider` instead, and call \
     install_default() of your provider (see docs/servers.md)";
 
 /// For the name of a master, and for a hash tag.
