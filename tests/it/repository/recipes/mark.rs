@@ -4,7 +4,6 @@ use redlock_quorum::{Once, Redlock, RunError};
 
 async fn is_first_in_an_hour(redlock: &Redlock, id: &str) -> Result<bool, RunError> {
     let mark = redlock.once("seen").slot(id).remember(Duration::from_secs(3600)).at_most_once();
-    // Without `wait`, the lock of a dead caller would count as the mark.
     let mark = mark.wait().acquire_timeout(Duration::from_secs(1));
     Ok(mark.run(async |_lock| ()).await? == Once::Ran(()))
 }
