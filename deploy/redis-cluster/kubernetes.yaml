@@ -71,7 +71,7 @@ items:
                   valueFrom: {secretKeyRef: {name: redlock, key: second-password, optional: true}}
                 - name: REDLOCK_OPERATOR_PASSWORD
                   valueFrom: {secretKeyRef: {name: redlock-operator, key: password, optional: true}}
-                # The `max_ttl` of the clients.
+                # The `max_ttl` of the clients. A repair and `readinessProbe` wait 5 s longer.
                 - {name: REDLOCK_MAX_TTL_SECONDS, value: "10"}
               ports: [{containerPort: 6379}]
               # After a power cut, a server can stay down for `max_ttl` plus 5 s. This allows an hour.
@@ -83,13 +83,17 @@ items:
               livenessProbe:
                 exec: {command: [redis-cli, ping]}
                 timeoutSeconds: 5
+              # For `max_ttl` after its start, a server cannot vote for fenced locks, so Kubernetes must not stop another one.
+              # The probe checks the age of the server: an initial delay could pass during a repair of the log, and the
+              # kubelet keeps its count for `successThreshold` when a container crashes.
               readinessProbe:
-                exec: {command: [redis-cli, ping]}
+                exec:
+                  command:
+                    - sh
+                    - -c
+                    - redis-cli ping && [ $(($(date +%s) - $(cat started))) -gt $((${REDLOCK_MAX_TTL_SECONDS:-10} + 5)) ]
                 timeoutSeconds: 5
-                # For 10 s after its restart, a server cannot vote for fenced locks. Kubernetes must not stop another server in this time.
-                # So it is ready 15 s after its first reply. An initial delay could pass while it repairs its log.
                 periodSeconds: 5
-                successThreshold: 4
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {memory: 256Mi}

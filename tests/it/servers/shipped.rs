@@ -324,6 +324,52 @@ async fn term_ends_the_wait_and_the_next_start_waits_again() {
     assert!(started.elapsed() >= Duration::from_secs(6), "{}", server.output());
 }
 
+/// Runs the command of the `readinessProbe` in kubernetes.yaml, with the port of this server.
+async fn is_ready(server: &ShippedServer) -> bool {
+    let manifest = read(format!("{FOLDER}/kubernetes.yaml"));
+    let (_, probe) = manifest.split_once("readinessProbe:").expect("a probe");
+    let script = probe.lines().map(str::trim).skip_while(|line| *line != "- -c").nth(1);
+    let script = script.and_then(|line| line.strip_prefix("- ")).expect("a script for sh");
+    let script = script.replace("redis-cli", &format!("redis-cli -u redis://{}", server.address()));
+    let output = Command::from(server.command("sh")).args(["-c", &script]).output().await;
+    output.expect("sh").status.success()
+}
+
+/// Makes the server look older to the probe.
+fn add_age(server: &ShippedServer, seconds: u64) {
+    let started = start_time(server) - seconds;
+    std::fs::write(server.directory().join("started"), format!("{started}\n")).expect("a file");
+}
+
+fn start_time(server: &ShippedServer) -> u64 {
+    read(server.directory().join("started")).trim().parse().expect("a Unix time")
+}
+
+/// Otherwise, a drain could stop the next server while this one cannot vote.
+#[tokio::test]
+async fn kubernetes_server_is_ready_only_after_max_ttl() {
+    let mut server = ShippedServer::start(&[]).await;
+    server.max_ttl_seconds = Some("3600");
+    assert!(!is_ready(&server).await, "a new server");
+    add_age(&server, 3000);
+    assert!(!is_ready(&server).await, "a server that is younger than max_ttl");
+    add_age(&server, 606);
+    assert!(is_ready(&server).await, "an old server");
+
+    server.kill();
+    assert!(!is_ready(&server).await, "a crashed server");
+    server.start_again().await;
+    assert!(!is_ready(&server).await, "a restarted server");
+}
+
+#[tokio::test]
+async fn wait_of_a_repair_does_not_count_for_readiness() {
+    let (mut server, _) = torn_server().await;
+    let before = start_time(&server);
+    server.start_again().await;
+    assert!(start_time(&server) >= before + 6, "{}", server.output());
+}
+
 #[tokio::test]
 async fn folder_without_repair_starts_only_an_intact_log() {
     let (mut server, _) = torn_server().await;
