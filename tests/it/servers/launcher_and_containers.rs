@@ -336,6 +336,18 @@ fn kubernetes_startup_probe_outlasts_a_repair() {
     assert!(number("REDLOCK_MAX_TTL_SECONDS", "value: \"") + 5 < allowed);
 }
 
+/// The servers refuse fenced locks to a client that spells their addresses differently.
+#[test]
+fn manifests_of_the_manual_have_the_addresses_of_the_readme() {
+    let addresses = |page: &str| -> Vec<String> {
+        let text = read(page);
+        let values = text.split("- name: REDLOCK_NODES").skip(1);
+        values.map(|rest| rest.split('"').nth(1).expect("a string").split_whitespace().collect()).collect()
+    };
+    let readme = addresses("deploy/redis-cluster/README.md");
+    assert_eq!(addresses("docs/containers.md"), [readme[0].as_str(); 3]);
+}
+
 #[test]
 fn documented_env_file_is_private_and_never_overwritten() {
     let page = read("deploy/redis-cluster/README.md");
