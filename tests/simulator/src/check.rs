@@ -25,6 +25,7 @@ pub enum Violation {
     /// A validity ended earlier than announced, without a release or a loss.
     Shortened(ClientIndex),
     /// A lock was reported as lost because its keys are gone, although nothing had deleted them.
+    /// [`early_loss`](super::early_loss) has the only exception.
     LostWithoutCause(ClientIndex),
     /// A client extended its lock although another client had held it in between.
     ExtendedOverAnother(ClientIndex),
@@ -141,13 +142,23 @@ impl Checker {
     ///
     /// The violation that was found.
     pub fn look(&mut self, world: &World) -> Result<(), Violation> {
+        self.look_excusing(world, None)
+    }
+
+    /// The same, but accepts an [early loss](super::early_loss) of one client. An exhaustive search accepts
+    /// none, so that it need not tell worlds apart by the history of their keys.
+    pub(super) fn look_excusing(
+        &mut self,
+        world: &World,
+        excused: Option<ClientIndex>,
+    ) -> Result<(), Violation> {
         let clients = world.scope().clients;
         self.seen.resize(clients, Seen::default());
         if let Some(reader) = world.intruder {
             return Err(Violation::ReplacedWriter(reader));
         }
         for note in world.notes() {
-            self.check(world, note)?;
+            self.check(world, note, excused)?;
         }
         for client in 0..clients {
             let holds_until = world.holds_until(client);
@@ -222,7 +233,7 @@ impl Checker {
         Ok(())
     }
 
-    fn check(&mut self, world: &World, note: &Note) -> Result<(), Violation> {
+    fn check(&mut self, world: &World, note: &Note, excused: Option<ClientIndex>) -> Result<(), Violation> {
         match note {
             Note::Sent { client, command: Command::Extend { value, .. }, .. } => {
                 let seen = &self.seen[*client];
@@ -273,7 +284,7 @@ impl Checker {
                 let seen = &mut self.seen[*client];
                 seen.lost = true;
                 let in_time = seen.valid_until.is_some_and(|until| world.local(*client) < until);
-                if *loss == Loss::KeysGone && in_time && !world.memory_changed() {
+                if *loss == Loss::KeysGone && in_time && !world.memory_changed() && excused != Some(*client) {
                     return Err(Violation::LostWithoutCause(*client));
                 }
             }
@@ -292,7 +303,11 @@ impl Checker {
                     return Err(Violation::Overdue(*client));
                 }
             }
-            Note::Fed { .. } | Note::Sent { .. } | Note::Told { .. } => {}
+            Note::Fed { .. }
+            | Note::Lacked { .. }
+            | Note::Renewed { .. }
+            | Note::Sent { .. }
+            | Note::Told { .. } => {}
         }
         Ok(())
     }

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use super::check::{Checker, Violation};
 use super::choose::{Chooser, Offer, Replay, Seeded};
+use super::early_loss::KeyHistory;
 use super::fault::{Fault, FaultClass};
 use super::mutant::Mutant;
 use super::scope::Scope;
 use super::world::{ClientIndex, Note, Span, Step, World};
-use crate::protocol::event::Notice;
+use crate::protocol::event::{Loss, Notice};
 use crate::protocol::once::{JobEnd, JobState};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::wire::{Command, Intent};
@@ -51,6 +52,8 @@ pub struct Reached {
     pub extended: u64,
     /// Locks lost.
     pub lost: u64,
+    /// Those of them that were accepted as an [early loss](super::early_loss).
+    pub lost_early: u64,
     /// Claims that failed.
     pub failed: u64,
     /// Locks won by a client that had lost its previous lock.
@@ -76,6 +79,7 @@ impl Reached {
         self.won += other.won;
         self.extended += other.extended;
         self.lost += other.lost;
+        self.lost_early += other.lost_early;
         self.failed += other.failed;
         self.won_again += other.won_again;
         self.handed_over += other.handed_over;
@@ -101,7 +105,7 @@ impl Reached {
                 return;
             }
             Note::Fed { .. } | Note::Woken { .. } => return,
-            Note::Granted { .. } => return,
+            Note::Granted { .. } | Note::Lacked { .. } | Note::Renewed { .. } => return,
         };
         match notice {
             Notice::Won => self.won += 1,
@@ -254,6 +258,8 @@ struct Life {
     checker: Checker,
     reached: Reached,
     ends: Ends,
+    /// For each client.
+    keys: Vec<KeyHistory>,
     calm: Vec<Step>,
 }
 
@@ -287,6 +293,7 @@ impl Life {
             checker: Checker::default(),
             reached: Reached::default(),
             ends: Ends::default(),
+            keys: vec![KeyHistory::default(); scope.clients],
             calm: Vec::new(),
         }
     }
@@ -294,7 +301,15 @@ impl Life {
     fn step(&mut self, step: Step) -> Result<(), Violation> {
         self.world.perform(step);
         self.reached.steps += 1;
+        let mut excused = None;
         for note in self.world.notes() {
+            self.keys[note.client()].record(note);
+            if let Note::Told { client, notice: Notice::Lost(Loss::KeysGone) } = *note
+                && self.is_early_loss(client)
+            {
+                excused = Some(client);
+                self.reached.lost_early += 1;
+            }
             self.reached.note(note);
             self.ends.note(note, &mut self.reached);
             if let Note::Told { client, notice: Notice::Won } = note {
@@ -302,7 +317,13 @@ impl Life {
                 self.reached.shared += u64::from((0..self.world.scope().readers).any(holds));
             }
         }
-        self.checker.look(&self.world)
+        self.checker.look_excusing(&self.world, excused)
+    }
+
+    fn is_early_loss(&self, client: ClientIndex) -> bool {
+        let quorum = self.world.scope().config_of(client, 0).quorum;
+        !self.world.memory_changed()
+            && self.keys[client].excuses_loss(quorum, &self.world.nodes_with_key(client))
     }
 
     /// Ends all faults. Every holder must release, every waiter must get the lock, and no key may be left. Then each client must

@@ -21,6 +21,7 @@ mod access;
 pub mod check;
 pub mod choose;
 pub mod clock;
+pub mod early_loss;
 #[allow(dead_code)]
 #[path = "../../../src/system/entropy.rs"]
 mod entropy;

@@ -200,13 +200,14 @@ impl Options {
             return ExitCode::SUCCESS;
         }
         println!(
-            "{count} histories from seed {} on in {took:.1?}: {} a second; {} million steps, {} locks won, {} extended by hand, {} lost, {} not won",
+            "{count} histories from seed {} on in {took:.1?}: {} a second; {} million steps, {} locks won, {} extended by hand, {} lost ({} early, after late renewals), {} not won",
             self.seed,
             u128::from(count) * 1_000 / took.as_millis().max(1),
             reached.steps / 1_000_000,
             reached.won,
             reached.extended,
             reached.lost,
+            reached.lost_early,
             reached.failed
         );
         let Some((seed, history)) = failed else { return ExitCode::SUCCESS };

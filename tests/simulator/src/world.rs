@@ -238,8 +238,14 @@ impl World {
 
     /// Whether a majority of the nodes has the key of a client that holds the lock.
     pub(super) fn is_on_a_majority(&self, client: ClientIndex) -> bool {
+        self.nodes_with_key(client).len() > self.servers.len() / 2
+    }
+
+    /// The nodes that have the key of the lock that a client has won.
+    pub(super) fn nodes_with_key(&self, client: ClientIndex) -> Vec<NodeIndex> {
         let held = self.claim(client).and_then(Claim::value);
-        self.standing().iter().filter(|(_, value, _)| Some(value) == held).count() > self.servers.len() / 2
+        let own = self.standing().into_iter().filter(|(_, value, _)| Some(value) == held);
+        own.map(|(node, ..)| node).collect()
     }
 
     /// Whether no command, answer or claim is left.

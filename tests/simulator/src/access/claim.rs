@@ -17,6 +17,11 @@ impl Claim {
         }
     }
 
+    /// The last round of a lock that was won.
+    pub fn newest_round(&self) -> Option<RoundId> {
+        self.held().map(|held| held.last_round().id())
+    }
+
     pub fn is_reader(&self) -> bool {
         self.key.is_shared()
     }

@@ -7,6 +7,7 @@ use super::super::fault::Fault;
 use crate::protocol::event::Notice;
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::once::JobState;
+use crate::protocol::round::RoundId;
 use crate::protocol::wire::{Command, NodeIndex};
 
 /// The number of a client.
@@ -136,6 +137,26 @@ pub enum Note {
         /// The client.
         client: ClientIndex,
     },
+    /// A holder received a reply to an extension, and the node really lacked its key.
+    Lacked {
+        /// The client.
+        client: ClientIndex,
+        /// The node.
+        node: NodeIndex,
+        /// The round of the extension.
+        round: RoundId,
+        /// Whether the node had no key at all, and did not set it again.
+        is_missing: bool,
+    },
+    /// An answer extended the validity of a lock.
+    Renewed {
+        /// The client.
+        client: ClientIndex,
+        /// The round of the answer.
+        round: RoundId,
+        /// Whether the holder had already begun another round.
+        is_late: bool,
+    },
     /// A client won a lock with a fencing token.
     Granted {
         /// The client.
@@ -163,6 +184,22 @@ pub enum Note {
         /// The report.
         notice: Notice,
     },
+}
+
+impl Note {
+    /// The client that the note is about.
+    pub fn client(&self) -> ClientIndex {
+        match *self {
+            Note::Sent { client, .. }
+            | Note::Fed { client, .. }
+            | Note::Woken { client }
+            | Note::Lacked { client, .. }
+            | Note::Renewed { client, .. }
+            | Note::Granted { client, .. }
+            | Note::Job { client, .. }
+            | Note::Told { client, .. } => client,
+        }
+    }
 }
 
 impl fmt::Display for Step {
@@ -232,6 +269,10 @@ impl fmt::Display for Note {
             }
             Note::Fed { client, state, event } => write!(f, "c{}: {event} while {state}", client + 1),
             Note::Woken { .. } => f.write_str("woken"),
+            Note::Lacked { client, node, .. } => write!(f, "c{}: n{} lacked the key", client + 1, node + 1),
+            Note::Renewed { client, is_late, .. } => {
+                write!(f, "c{}: renewed{}", client + 1, if *is_late { " by late answers" } else { "" })
+            }
             Note::Granted { client, fence } => write!(f, "c{}: fence {fence}", client + 1),
             Note::Job { client, state, .. } => write!(f, "c{}: {}", client + 1, first_word(state)),
             Note::Told { client, notice } => {

@@ -2,3 +2,4 @@
 
 mod choose;
 mod clock;
+mod early_loss;
