@@ -53,10 +53,52 @@ pub enum Violation {
     LeftBehind(NodeIndex, Value),
 }
 
+/// The kind of a [`Violation`], which describes each one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rule {
+    TwoHolders,
+    ReplacedWriter,
+    Revived,
+    Shortened,
+    LostWithoutCause,
+    ExtendedOverAnother,
+    ExtendedAfterTheEnd,
+    WokenInVain,
+    Overdue,
+    FenceNotAbove,
+    SameFenceTwice,
+    ThirdRoundTrip,
+    RanAgain,
+    SkippedWithoutSuccess,
+    NoProgress,
+    LeftBehind,
+}
+
 impl Violation {
     /// Whether both violations are of the same kind.
     pub fn is_like(&self, other: &Violation) -> bool {
-        std::mem::discriminant(self) == std::mem::discriminant(other)
+        self.rule() == other.rule()
+    }
+
+    pub(super) fn rule(&self) -> Rule {
+        match self {
+            Violation::TwoHolders(..) => Rule::TwoHolders,
+            Violation::ReplacedWriter(..) => Rule::ReplacedWriter,
+            Violation::Revived(..) => Rule::Revived,
+            Violation::Shortened(..) => Rule::Shortened,
+            Violation::LostWithoutCause(..) => Rule::LostWithoutCause,
+            Violation::ExtendedOverAnother(..) => Rule::ExtendedOverAnother,
+            Violation::ExtendedAfterTheEnd(..) => Rule::ExtendedAfterTheEnd,
+            Violation::WokenInVain(..) => Rule::WokenInVain,
+            Violation::Overdue(..) => Rule::Overdue,
+            Violation::FenceNotAbove(..) => Rule::FenceNotAbove,
+            Violation::SameFenceTwice(..) => Rule::SameFenceTwice,
+            Violation::ThirdRoundTrip(..) => Rule::ThirdRoundTrip,
+            Violation::RanAgain(..) => Rule::RanAgain,
+            Violation::SkippedWithoutSuccess(..) => Rule::SkippedWithoutSuccess,
+            Violation::NoProgress(..) => Rule::NoProgress,
+            Violation::LeftBehind(..) => Rule::LeftBehind,
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use super::world::{ClientIndex, Note, Span, Step, World};
 use crate::protocol::event::{Loss, Notice};
 use crate::protocol::once::{JobEnd, JobState};
 use crate::protocol::quorum::Quorum;
+use crate::protocol::settings::LockConfig;
 use crate::protocol::wire::{Command, Intent};
 
 /// A history that was run.
@@ -172,6 +173,60 @@ pub fn random_with_failovers(seed: u64, most: usize) -> History {
     live(&scope, &mut Seeded::new(seed), most)
 }
 
+/// Runs a random history in which most replies take longer than the node timeout.
+pub fn random_with_slow_quorum(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_slow_quorum(seed));
+    live(&scope, &mut Seeded::new(seed), most)
+}
+
+/// The same with the node timeout as a hard limit.
+pub fn random_with_hard_timeout(seed: u64, most: usize) -> History {
+    let mut scope = Scope::drawn_with_slow_quorum(seed);
+    for wish in &mut scope.options {
+        let quorum_timeout = wish.config.node_timeout;
+        wish.config = Arc::new(LockConfig { quorum_timeout, ..(*wish.config).clone() });
+    }
+    live(&Arc::new(scope), &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history in which the clients are candidates of an election.
+pub fn random_with_elections(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_elections(seed));
+    live(&scope, &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history in which one node has a wrong fencing token.
+pub fn random_with_wrong_tokens(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_wrong_tokens(seed));
+    live(&scope, &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history in which an operator deletes a lock with readers.
+pub fn random_with_deleted_readers(seed: u64, most: usize) -> History {
+    let mut scope = Scope::drawn(seed, Mutant::FormerReadersReturn.kinds(), None);
+    scope.draw_readers(seed);
+    scope.forbids_two_holders = false;
+    live(&Arc::new(scope), &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history with young nodes and late messages. All clients knew the former server processes.
+pub fn random_with_seen_restarts(seed: u64, most: usize) -> History {
+    let scope = Scope::drawn_with_young_nodes(seed);
+    let scope = Scope { is_prompt: false, overlooks_restarts: false, connects_late: false, ..scope };
+    live(&Arc::new(scope), &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history in which the keys of fenced locks vanish early.
+pub fn random_with_vanishing_keys(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_vanishing_keys(seed));
+    let mut history = live(&scope, &mut Seeded::new(seed), most);
+    // These two rules assume that keys last as long as the protocol has asked for.
+    history.violation.take_if(|violation| {
+        matches!(violation, Violation::LostWithoutCause(_) | Violation::ExtendedOverAnother(_))
+    });
+    history
+}
+
 /// Runs a history with the steps that a chooser picks.
 pub fn live(scope: &Arc<Scope>, chooser: &mut impl Chooser, most: usize) -> History {
     let mut life = Life::new(scope);
@@ -190,6 +245,11 @@ pub fn live(scope: &Arc<Scope>, chooser: &mut impl Chooser, most: usize) -> Hist
 }
 
 impl History {
+    /// Whether the history breaks the rule by which a mutant must be found.
+    pub fn reveals(&self, mutant: Mutant) -> bool {
+        self.violation.as_ref().is_some_and(|violation| mutant.is_revealed_by(violation))
+    }
+
     /// Finds the same violation with fewer steps, by leaving steps out.
     ///
     /// # Panics

@@ -18,6 +18,7 @@
 
 #[macro_use]
 mod access;
+pub mod batch;
 pub mod check;
 pub mod choose;
 pub mod clock;

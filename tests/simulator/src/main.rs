@@ -1,42 +1,88 @@
 //! Runs the lock protocol through random histories with faults. Reports a history if two clients hold the lock, a key is left
 //! behind, or a call hangs.
 
+use std::collections::HashSet;
+use std::mem::discriminant;
+use std::ops::ControlFlow;
 use std::process::ExitCode;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use simulator::batch::{self, Totals};
 use simulator::fault::FaultClass;
-use simulator::history::{
-    History, Reached, random, random_in_new_namespace, random_with_failovers, random_with_fences,
-    random_with_jobs, random_with_other_settings, random_with_readers, random_with_young_nodes,
-    random_with_young_remote_nodes,
-};
+use simulator::history::{self, History, random};
 use simulator::mutant::Mutant;
 
 const USAGE: &str = "\
-usage: cargo run -p simulator -- [OPTIONS]
+usage: cargo run -p simulator -- [OPTIONS] [MODE]
 
-  --histories N   how many random histories to run (100000)
-  --seed S        the seed of the first history (0); each history has its own seed
-  --minutes M     run for this long instead, with new seeds
-  --steps N       the most steps of a history before all faults end (400)
-  --fences        use locks with fencing tokens
-  --new           use locks with fencing tokens, in a namespace that is new
-  --settings      use locks with fencing tokens, clients with two lists of nodes, and reconfigure
-  --jobs          let clients run a job once
-  --readers       let some clients share the lock as readers
-  --failovers     let Sentinels replace the masters of nodes
-  --young         use nodes that often restart all at once, with the default restart protection
-  --remote        the same with remote nodes, and holders that hear nothing of the restarts
-  --mutant NAME   plant a mistake, which must be found, and print that history; `all` plants one after the other
-  --show          print the history of the first seed, step by step
-  --help          print this text
+Prints how to replay each history that fails, and continues. Exits with 1 if one has failed.
+
+  --histories N      how many random histories to run (100000; for a mutant, up to 1000000)
+  --seed S           the seed of the first history (0); each history has its own seed
+  --minutes M        run for this long instead, with new seeds
+  --seconds S        the same in seconds
+  --steps N          the most steps of a history before all faults end (400)
+  --mutant NAME      search from the mutant's recorded seed on, until a history breaks the expected rule, and
+                     print it. Exits with 1 if none does. `all` searches for each mutant
+  --show             print the history of the first seed, step by step
+  --modes            print the options of all modes
+  --help             print this text
+
+Modes:
 ";
+
+/// If the protocol is badly broken, further failures would only fill the log.
+const MAX_FAILURES: usize = 100;
+
+/// A kind of random history.
+#[derive(Clone, Copy)]
+struct Mode {
+    option: &'static str,
+    help: &'static str,
+    /// Runs the history of a seed, with at most so many steps before all faults end.
+    history: fn(u64, usize) -> History,
+}
+
+const fn mode(option: &'static str, help: &'static str, history: fn(u64, usize) -> History) -> Mode {
+    Mode { option, help, history }
+}
+
+#[rustfmt::skip]
+const MODES: [Mode; 16] = [
+    mode("--plain", "locks without fencing tokens (the default)",
+        |seed, steps| random(seed, &FaultClass::HARMLESS, None, steps)),
+    mode("--fences", "locks with fencing tokens",
+        |seed, steps| history::random_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS, steps)),
+    mode("--new", "the same, in a namespace that is new", history::random_in_new_namespace),
+    mode("--settings", "the same, with two lists of nodes, and reconfigure", history::random_with_other_settings),
+    mode("--wrong-tokens", "the same, and one node has a wrong token", history::random_with_wrong_tokens),
+    mode("--vanishing-keys", "the same, and keys vanish early: two holders must have different tokens",
+        history::random_with_vanishing_keys),
+    mode("--elections", "candidates of an election", history::random_with_elections),
+    mode("--jobs", "clients run a job once", history::random_with_jobs),
+    mode("--readers", "some clients share the lock as readers", history::random_with_readers),
+    mode("--deleted-readers", "the same, and an operator deletes the lock", history::random_with_deleted_readers),
+    mode("--failovers", "Sentinels replace the masters of nodes", history::random_with_failovers),
+    mode("--slow", "most replies take longer than the node timeout", history::random_with_slow_quorum),
+    mode("--hard-timeout", "the same, with the node timeout as a hard limit", history::random_with_hard_timeout),
+    mode("--young", "nodes often restart all at once, with the default restart protection",
+        history::random_with_young_nodes),
+    mode("--seen-restarts", "the same with late messages, and clients that knew the former processes",
+        history::random_with_seen_restarts),
+    mode("--remote", "the same with remote nodes, and holders that hear nothing of the restarts",
+        history::random_with_young_remote_nodes),
+];
 
 fn main() -> ExitCode {
     if std::env::args().any(|word| word == "--help") {
         print!("{USAGE}");
+        for Mode { option, help, .. } in MODES {
+            println!("  {option:<19}{help}");
+        }
+        return ExitCode::SUCCESS;
+    }
+    if std::env::args().any(|word| word == "--modes") {
+        println!("{}", MODES.map(|mode| mode.option).join("\n"));
         return ExitCode::SUCCESS;
     }
     let options = match Options::read() {
@@ -47,51 +93,42 @@ fn main() -> ExitCode {
         }
     };
     if options.show {
-        println!("{}", options.history(options.seed));
+        let mutant = options.mutants.first().copied();
+        println!("{}", options.history(options.first_seed(mutant), mutant));
         return ExitCode::SUCCESS;
     }
-    if options.mutants.is_empty() {
-        return options.search(None);
-    }
-    let missed =
-        options.mutants.iter().filter(|mutant| options.search(Some(**mutant)) == ExitCode::SUCCESS).count();
-    if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let has_passed = if options.mutants.is_empty() {
+        options.check_histories()
+    } else {
+        let found = options.mutants.iter().filter(|mutant| options.find(**mutant)).count();
+        if options.mutants.len() > 1 {
+            println!("{found} of {} mutants found", options.mutants.len());
+        }
+        found == options.mutants.len()
+    };
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// An option, and the history that it runs for a seed and a number of steps.
-type Variant = (&'static str, fn(u64, usize) -> History);
-
-const VARIANTS: [Variant; 8] = [
-    ("--fences", |seed, steps| random_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS, steps)),
-    ("--new", random_in_new_namespace),
-    ("--settings", random_with_other_settings),
-    ("--jobs", random_with_jobs),
-    ("--readers", random_with_readers),
-    ("--failovers", random_with_failovers),
-    ("--young", random_with_young_nodes),
-    ("--remote", random_with_young_remote_nodes),
-];
-
 struct Options {
-    histories: u64,
-    seed: u64,
+    histories: Option<u64>,
+    seed: Option<u64>,
     duration: Option<Duration>,
     steps: usize,
     mutants: Vec<Mutant>,
     show: bool,
-    variant: Option<Variant>,
+    mode: Mode,
 }
 
 impl Options {
     fn read() -> Result<Options, String> {
         let mut options = Options {
-            histories: 100_000,
-            seed: 0,
+            histories: None,
+            seed: None,
             duration: None,
             steps: 400,
             mutants: Vec::new(),
             show: false,
-            variant: None,
+            mode: MODES[0],
         };
         let mut words = std::env::args().skip(1);
         while let Some(word) = words.next() {
@@ -99,110 +136,84 @@ impl Options {
                 options.show = true;
                 continue;
             }
-            if let Some(variant) = VARIANTS.into_iter().find(|(option, _)| *option == word) {
-                options.variant = Some(variant);
+            if let Some(mode) = MODES.into_iter().find(|mode| mode.option == word) {
+                options.mode = mode;
                 continue;
             }
-            let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;
+            let value = words.next().ok_or_else(|| format!("{word} needs a value"));
             let number = || {
+                let value = value.clone()?;
                 value.parse::<u64>().map_err(|_| format!("{word} is {value:?}, but must be a whole number"))
             };
             match word.as_str() {
-                "--histories" => options.histories = number()?,
-                "--seed" => options.seed = number()?,
+                "--histories" => options.histories = Some(number()?),
+                "--seed" => options.seed = Some(number()?),
                 "--steps" => options.steps = usize::try_from(number()?).unwrap_or(usize::MAX),
-                "--minutes" => {
-                    options.duration = Some(Duration::from_secs(60 * number()?));
-                    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    options.seed = u64::try_from(since.as_millis()).unwrap_or_default() << 20;
-                }
-                "--mutant" if value == "all" => options.mutants = Mutant::ALL.to_vec(),
+                "--minutes" => options.duration = Some(Duration::from_secs(number()?.saturating_mul(60))),
+                "--seconds" => options.duration = Some(Duration::from_secs(number()?)),
+                "--mutant" if value.as_deref() == Ok("all") => options.mutants = Mutant::ALL.to_vec(),
                 "--mutant" => {
+                    let value = value?;
                     let named = Mutant::ALL.into_iter().find(|mutant| format!("{mutant:?}") == value);
                     let known =
                         || format!("--mutant is {value:?}, but must be all or one of {:?}", Mutant::ALL);
                     options.mutants = vec![named.ok_or_else(known)?];
                 }
-                _ => return Err(format!("unknown option {word}\n\n{USAGE}")),
+                _ => return Err(format!("unknown option {word}. --help lists the options")),
             }
+        }
+        if options.duration.is_some() {
+            let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            options.seed.get_or_insert(u64::try_from(since.as_millis()).unwrap_or_default() << 20);
         }
         Ok(options)
     }
 
-    fn history(&self, seed: u64) -> History {
-        self.with(seed, self.mutants.first().copied())
+    fn first_seed(&self, mutant: Option<Mutant>) -> u64 {
+        self.seed.or(mutant.map(Mutant::recorded_seed)).unwrap_or(0)
     }
 
-    fn with(&self, seed: u64, mutant: Option<Mutant>) -> History {
-        if let (Some((_, history)), None) = (self.variant, mutant) {
-            return history(seed, self.steps);
+    fn seeds(&self, mutant: Option<Mutant>) -> impl Iterator<Item = u64> + Send {
+        let (first, begin) = (self.first_seed(mutant), Instant::now());
+        let histories = self.histories.unwrap_or(if mutant.is_some() { 1_000_000 } else { 100_000 });
+        (first..=u64::MAX).take_while(move |seed| match self.duration {
+            Some(duration) => begin.elapsed() < duration,
+            None => seed - first < histories,
+        })
+    }
+
+    fn history(&self, seed: u64, mutant: Option<Mutant>) -> History {
+        match mutant {
+            Some(mutant) => random(seed, mutant.kinds(), Some(mutant), self.steps),
+            None => (self.mode.history)(seed, self.steps),
         }
-        let kinds = mutant.map_or(&FaultClass::HARMLESS[..], Mutant::kinds);
-        random(seed, kinds, mutant, self.steps)
     }
 
-    /// Runs the histories on all processors, and stops at the first that fails.
-    fn search(&self, mutant: Option<Mutant>) -> ExitCode {
-        let begin = Instant::now();
-        let next = AtomicU64::new(self.seed);
-        let stop = AtomicBool::new(false);
-        let total = Mutex::new((0_u64, Reached::default()));
-        let failed: Mutex<Option<(u64, History)>> = Mutex::new(None);
-        let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        std::thread::scope(|scope| {
-            for _ in 0..threads {
-                scope.spawn(|| {
-                    let (mut count, mut reached) = (0, Reached::default());
-                    while !stop.load(Ordering::Relaxed) {
-                        let seed = next.fetch_add(1, Ordering::Relaxed);
-                        let over = self.duration.map_or(seed - self.seed >= self.histories, |duration| {
-                            begin.elapsed() >= duration
-                        });
-                        if over {
-                            break;
-                        }
-                        let history = self.with(seed, mutant);
-                        count += 1;
-                        reached.add(history.reached);
-                        if history.violation.is_some() {
-                            stop.store(true, Ordering::Relaxed);
-                            let mut failed = failed.lock().expect("no panic");
-                            if failed.as_ref().is_none_or(|(other, _)| seed < *other) {
-                                *failed = Some((seed, history));
-                            }
-                        }
-                    }
-                    let mut total = total.lock().expect("no panic");
-                    total.0 += count;
-                    total.1.add(reached);
-                });
-            }
-        });
-        let (count, reached) = total.into_inner().expect("no panic");
-        let failed = failed.into_inner().expect("no panic");
-        let took = begin.elapsed();
-        if let Some(mutant) = mutant {
-            match failed {
-                Some((seed, history)) => {
-                    let shrunk = history.shrunk();
-                    let what = shrunk.violation.as_ref().expect("a history that fails");
-                    println!(
-                        "{mutant:?}: caught after {count} histories by seed {seed} ({} steps): {what}",
-                        shrunk.steps.len()
-                    );
-                    if self.mutants.len() == 1 {
-                        self.report(seed, &history, &shrunk);
-                    }
-                    return ExitCode::FAILURE;
+    /// Returns whether all histories have passed. Prints the steps of the first failure of each kind.
+    fn check_histories(&self) -> bool {
+        let (option, begin) = (self.mode.option, Instant::now());
+        // Printed first, so that a history that hangs can be found.
+        println!("{option}: from seed {} on", self.first_seed(None));
+        let mut failures = 0;
+        let mut kinds = HashSet::new();
+        let on_failure = |seed, history: Option<History>| {
+            match history.as_ref().and_then(|history| Some((history, history.violation.as_ref()?))) {
+                Some((history, violation)) if kinds.insert(discriminant(violation)) => {
+                    print_steps(seed, history);
                 }
-                None => println!("{mutant:?}: NOT CAUGHT in {count} histories"),
+                Some((_, violation)) => println!("\nseed {seed}: {violation}"),
+                None => println!("\nseed {seed}: panicked"),
             }
-            return ExitCode::SUCCESS;
-        }
+            self.print_replay(option, seed);
+            failures += 1;
+            if failures < MAX_FAILURES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        let Totals { histories, reached } =
+            batch::run(self.seeds(None), |seed| self.history(seed, None), on_failure);
         println!(
-            "{count} histories from seed {} on in {took:.1?}: {} a second; {} million steps, {} locks won, {} extended by hand, {} lost ({} early, after late renewals), {} not won",
-            self.seed,
-            u128::from(count) * 1_000 / took.as_millis().max(1),
+            "{option}: {failures} of {histories} histories failed, in {:.1?}; {} million steps, {} locks won, \
+             {} extended by hand, {} lost ({} early, after late renewals), {} not won",
+            begin.elapsed(),
             reached.steps / 1_000_000,
             reached.won,
             reached.extended,
@@ -210,19 +221,43 @@ impl Options {
             reached.lost_early,
             reached.failed
         );
-        let Some((seed, history)) = failed else { return ExitCode::SUCCESS };
-        self.report(seed, &history, &history.shrunk());
-        ExitCode::FAILURE
+        failures == 0
     }
 
-    /// Prints the steps that matter of a failed history, and the command that replays it.
-    fn report(&self, seed: u64, history: &History, shrunk: &History) {
-        println!("\nseed {seed}, {} steps, shrunk to\n{shrunk}", history.steps.len());
-        let kinds = self.variant.map_or(String::new(), |(option, _)| format!("{option} "));
-        let mutant = self.mutants.first().map_or(String::new(), |mutant| format!("--mutant {mutant:?} "));
-        println!(
-            "replay: cargo run -p simulator -- {kinds}{mutant}--histories 1 --seed {seed} --steps {}",
-            self.steps
-        );
+    /// Returns whether a history with this mutant breaks the expected rule.
+    fn find(&self, mutant: Mutant) -> bool {
+        let mut found: Option<(u64, History)> = None;
+        let on_failure = |seed, history: Option<History>| {
+            let Some(history) = history.filter(|history| history.reveals(mutant)) else {
+                return ControlFlow::Continue(());
+            };
+            // Another thread can still finish a smaller seed.
+            if found.as_ref().is_none_or(|(other, _)| seed < *other) {
+                found = Some((seed, history));
+            }
+            ControlFlow::Break(())
+        };
+        let totals =
+            batch::run(self.seeds(Some(mutant)), |seed| self.history(seed, Some(mutant)), on_failure);
+        let Some((seed, history)) = found else {
+            println!("{mutant:?}: NOT FOUND in {} histories", totals.histories);
+            return false;
+        };
+        println!("{mutant:?}: found by seed {seed}: {}", history.violation.as_ref().expect("it has failed"));
+        if self.mutants.len() == 1 {
+            print_steps(seed, &history);
+            self.print_replay(&format!("--mutant {mutant:?}"), seed);
+        }
+        true
     }
+
+    fn print_replay(&self, option: &str, seed: u64) {
+        let steps = self.steps;
+        println!("replay: cargo run -p simulator -- {option} --histories 1 --seed {seed} --steps {steps}");
+    }
+}
+
+/// Prints the steps that matter of a failed history.
+fn print_steps(seed: u64, history: &History) {
+    println!("\nseed {seed}, {} steps, shrunk to\n{}", history.steps.len(), history.shrunk());
 }

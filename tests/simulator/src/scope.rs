@@ -311,6 +311,30 @@ impl Scope {
         scope
     }
 
+    /// Draws a scope with the settings of candidates in an `Election`: they step down long before the lease
+    /// ends, and campaign again after a loss.
+    pub fn drawn_with_elections(seed: u64) -> Scope {
+        let mut scope = Scope::drawn_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS);
+        let config = &scope.options[0].config;
+        let (lease, drift) = (config.max_ttl.as_duration(), config.drift);
+        let renew_deadline = lease * 2 / 3;
+        let options = LockOptions {
+            ttl: lease,
+            margin: Some(lease - drift.allowance(config.max_ttl) - renew_deadline),
+            renewal: Renewal::Every(lease / 5),
+            hold_at_most: Duration::MAX - Duration::from_nanos(1),
+            ..LockOptions::default()
+        };
+        let config = Arc::new(options.check(&config.nodes).expect("config that agree"));
+        let wish = || AcquireCall {
+            config: config.clone(),
+            wait: Some(Duration::from_secs(10)),
+            without_restarts: false,
+        };
+        scope.options = vec![wish(), wish()];
+        scope
+    }
+
     /// Draws a scope in which Sentinels replace masters. Every second seed has fenced locks.
     pub fn drawn_with_failovers(seed: u64) -> Scope {
         let mut scope = match seed % 2 {
@@ -486,6 +510,16 @@ impl Scope {
     pub fn drawn_with_wrong_tokens(seed: u64) -> Scope {
         let mut scope = Scope::drawn_with_fences(seed, &[]);
         scope.corrupt_tokens();
+        scope
+    }
+
+    /// Draws a scope in which the keys of fenced locks vanish early, so two clients may hold the lock.
+    pub fn drawn_with_vanishing_keys(seed: u64) -> Scope {
+        let causes = [FaultClass::Eviction, FaultClass::Deletions, FaultClass::Jumps];
+        let mut scope = Scope::drawn_with_fences(seed, &[]);
+        scope.weather.faults = vec![(causes[(seed % 3) as usize], 3)];
+        scope.most_faults = 10;
+        scope.forbids_two_holders = false;
         scope
     }
 

@@ -48,10 +48,15 @@ pub struct Found {
 
 /// Searches every world that can be reached in a scope.
 pub fn exhaust(scope: &Arc<Scope>, limits: Limits) -> Found {
-    explore(scope, limits).found
+    explore(scope, limits, |_| true).found
 }
 
-fn explore(scope: &Arc<Scope>, limits: Limits) -> Search {
+/// The same, but a history with another violation than the wanted one only ends, and the search continues.
+pub fn find(scope: &Arc<Scope>, limits: Limits, is_wanted: impl Fn(&Violation) -> bool) -> Found {
+    explore(scope, limits, is_wanted).found
+}
+
+fn explore(scope: &Arc<Scope>, limits: Limits, is_wanted: impl Fn(&Violation) -> bool) -> Search {
     let begin = Instant::now();
     let mut search = Search {
         reached: HashSet::default(),
@@ -76,6 +81,9 @@ fn explore(scope: &Arc<Scope>, limits: Limits) -> Search {
         world.perform(step);
         search.note(&world);
         if let Err(violation) = checker.look(&world) {
+            if !is_wanted(&violation) {
+                continue;
+            }
             let steps = path.iter().filter_map(|node| node.step).chain([step]).collect();
             search.found.violation = Some((violation, steps));
             break;
@@ -162,7 +170,7 @@ pub fn verify(scope: &Arc<Scope>) -> Result<Verified, String> {
         }
     }
     found.folded = leads_to.len() as u64;
-    let search = explore(scope, Limits { worlds: u64::MAX, time: Duration::MAX });
+    let search = explore(scope, Limits { worlds: u64::MAX, time: Duration::MAX }, |_| true);
     let is_first = |there: &u64| {
         *there == folder.fingerprint(&World::new(scope.clone()).folded(scope), &Checker::default())
     };

@@ -2,11 +2,33 @@
 
 use std::process::Command;
 
+use simulator::history::random;
+use simulator::mutant::Mutant;
+
 /// The output from the shrunk history on.
 fn report(arguments: &str) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_simulator")).args(arguments.split(' ')).output();
     let output = String::from_utf8(output.expect("it runs").stdout).expect("UTF-8");
     output.split_once("shrunk to\n").unwrap_or_else(|| panic!("no history: {output}")).1.to_owned()
+}
+
+fn status(arguments: &str) -> Option<i32> {
+    let output = Command::new(env!("CARGO_BIN_EXE_simulator")).args(arguments.split(' ')).output();
+    output.expect("it runs").status.code()
+}
+
+#[test]
+fn search_for_all_mutants_succeeds_at_their_recorded_seeds() {
+    assert_eq!(status("--mutant all --histories 1"), Some(0));
+}
+
+/// With this seed, the holder finds its key deleted, and stops before another client has won.
+#[test]
+fn mutant_that_breaks_another_rule_is_not_found() {
+    let arguments = "--mutant ReleaseWithoutComparison --histories 1 --seed 4";
+    let mutant = Mutant::ReleaseWithoutComparison;
+    assert!(random(4, mutant.kinds(), Some(mutant), 400).violation.is_some());
+    assert_eq!(status(arguments), Some(1));
 }
 
 #[test]

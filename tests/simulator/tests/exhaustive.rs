@@ -10,7 +10,7 @@ use simulator::history::live;
 use simulator::mutant::Mutant;
 use simulator::protocol::settings::Renewal;
 use simulator::scope::{Small, Sort};
-use simulator::search::{Found, Limits, Verified, exhaust, verify};
+use simulator::search::{Found, Limits, Verified, exhaust, find, verify};
 
 /// A scope, and the number of different worlds in it. If a search finds fewer, it misses something.
 struct Case {
@@ -282,7 +282,8 @@ fn heavy_search_finds_planted_mistakes() {
     ];
     for (mutant, small) in quick.into_iter().chain(slow.into_iter().take(sized(0, 3))) {
         let scope = Arc::new(small.scope(Some(mutant)));
-        let found = exhaust(&scope, Limits { worlds: 10_000_000, ..PATIENT });
+        let limits = Limits { worlds: 10_000_000, ..PATIENT };
+        let found = find(&scope, limits, |violation| mutant.is_revealed_by(violation));
         let (violation, steps) = found.violation.unwrap_or_else(|| panic!("{mutant:?} is not found"));
         println!("{mutant:?}: {violation}, after {} worlds, in {} steps", found.worlds, steps.len());
     }
