@@ -10,7 +10,7 @@ use redis::{FromRedisValue, RedisResult};
 
 use super::process::{Directory, Process, free_port, program};
 use super::proxy::Proxy;
-use super::{POLL, PROMPT, Server, typed, until, until_within};
+use super::{POLL, PROMPT, Server, ask_at, typed, until, until_within};
 
 /// The name of the master.
 pub const MASTER: &str = "mymaster";
@@ -231,7 +231,6 @@ impl Sentinel {
     /// Runs a command as an operator would type it.
     pub async fn type_in<T: FromRedisValue>(&self, line: &str) -> RedisResult<T> {
         let socket = self.directory.path().join("socket");
-        let client = redis::Client::open(format!("redis+unix://{}?pass=guard", socket.display()))?;
-        typed(line).query_async(&mut client.get_multiplexed_async_connection().await?).await
+        ask_at(&format!("redis+unix://{}?pass=guard", socket.display()), &typed(line)).await
     }
 }

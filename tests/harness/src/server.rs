@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue};
 use tokio::net::TcpSocket;
 
@@ -328,11 +329,15 @@ impl Asker {
 }
 
 pub(super) async fn ask_at<T: FromRedisValue>(url: &str, command: &Cmd) -> redis::RedisResult<T> {
+    let mut connection = patient_connection(&redis::Client::open(url)?).await?;
+    command.query_async(&mut connection).await
+}
+
+/// Opens a connection of the crate `redis`. By default, that crate waits only 500 ms for a reply.
+pub async fn patient_connection(client: &redis::Client) -> redis::RedisResult<MultiplexedConnection> {
     let config =
         AsyncConnectionConfig::new().set_connection_timeout(Some(PROMPT)).set_response_timeout(Some(PROMPT));
-    let client = redis::Client::open(url)?;
-    let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
-    command.query_async(&mut connection).await
+    client.get_multiplexed_async_connection_with_config(&config).await
 }
 
 pub(super) fn typed(line: &str) -> Cmd {

@@ -30,7 +30,7 @@ async fn client_keeps_its_address_login_and_database() {
         let redlock = promptly(over([&client]).connect()).await.expect("the same login");
         assert_eq!(redlock.diagnose().await.nodes()[0].address(), address.to_string());
         let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
-        let mut connection = client.get_multiplexed_async_connection().await.expect("reachable");
+        let mut connection = harness::patient_connection(&client).await.expect("reachable");
         let exists = redis::cmd("EXISTS").arg("redlock:job").query_async::<bool>(&mut connection).await;
         assert!(exists.expect("a reply"), "not in database 2");
         guard.release().await.expect("held");

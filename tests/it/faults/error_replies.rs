@@ -237,7 +237,7 @@ async fn server_blocked_by_a_script_is_a_missing_vote() {
     let blocked = cluster.servers[0].port();
     let endless = tokio::spawn(async move {
         let client = redis::Client::open(format!("redis://127.0.0.1:{blocked}")).expect("an address");
-        let mut connection = client.get_multiplexed_async_connection().await.expect("a connection");
+        let mut connection = harness::patient_connection(&client).await.expect("a connection");
         let _: Result<(), _> =
             redis::cmd("EVAL").arg("while true do end").arg(0).query_async(&mut connection).await;
     });
@@ -261,7 +261,7 @@ async fn server_without_free_connections_is_down_with_a_reason() {
     let cluster = Cluster::start(3).await;
     let client =
         redis::Client::open(format!("redis://{}", cluster.servers[0].address())).expect("an address");
-    let mut only = client.get_multiplexed_async_connection().await.expect("a place");
+    let mut only = harness::patient_connection(&client).await.expect("a place");
     let mut places = async |count: usize| {
         let mut command = redis::cmd("CONFIG");
         command
