@@ -65,7 +65,7 @@ async fn command_that_cannot_connect_says_so_before_it_gives_up() {
 fn with_max_ttl(cluster: &Cluster, max_ttl: &str, arguments: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
     command.env("REDLOCK_NODES", cluster.addresses().join(","));
-    command.env("REDLOCK_TTL", "4s").env("REDLOCK_MAX_TTL", max_ttl);
+    command.env("REDLOCK_TTL", "8s").env("REDLOCK_MAX_TTL", max_ttl);
     command.args(arguments.split(' ')).stderr(Stdio::piped()).kill_on_drop(true);
     command
 }
@@ -79,8 +79,8 @@ async fn succeeds(mut command: tokio::process::Command) -> String {
 #[tokio::test]
 async fn standby_with_new_settings_says_why_and_runs_after_reconfigure() {
     let cluster = Cluster::start(1).await;
-    succeeds(with_max_ttl(&cluster, "4s", "bootstrap --yes")).await;
-    let mut standby = with_max_ttl(&cluster, "5s", "run a --fenced -- true");
+    succeeds(with_max_ttl(&cluster, "8s", "bootstrap --yes")).await;
+    let mut standby = with_max_ttl(&cluster, "9s", "run a --fenced -- true");
     let refused = promptly(standby.output()).await.expect("started");
     assert_eq!(refused.status.code(), Some(125));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("wait_for_reconfigure"), "{refused:?}");
@@ -88,8 +88,8 @@ async fn standby_with_new_settings_says_why_and_runs_after_reconfigure() {
     let mut standby = standby.env("REDLOCK_WAIT_FOR_RECONFIGURE", "true").spawn().expect("started");
     let mut lines = BufReader::new(standby.stderr.take().expect("a pipe")).lines();
     let said = promptly(lines.next_line()).await.expect("UTF-8").expect("a message");
-    assert!(said.contains("still waits") && said.contains("max_ttl of 4s"), "{said}");
-    succeeds(with_max_ttl(&cluster, "5s", "reconfigure --yes")).await;
+    assert!(said.contains("still waits") && said.contains("max_ttl of 8s"), "{said}");
+    succeeds(with_max_ttl(&cluster, "9s", "reconfigure --yes")).await;
     assert!(promptly(standby.wait()).await.expect("our own child").success());
 }
 
@@ -97,9 +97,9 @@ async fn standby_with_new_settings_says_why_and_runs_after_reconfigure() {
 #[tokio::test]
 async fn probe_between_restarts_readmits_the_server() {
     let mut cluster = Cluster::start(3).await;
-    succeeds(with_max_ttl(&cluster, "4s", "bootstrap --yes")).await;
+    succeeds(with_max_ttl(&cluster, "8s", "bootstrap --yes")).await;
     cluster.servers[0].restart_empty().await;
-    succeeds(with_max_ttl(&cluster, "4s", "run probe --fenced -- sleep 9")).await;
-    let status = succeeds(with_max_ttl(&cluster, "4s", "status")).await;
+    succeeds(with_max_ttl(&cluster, "8s", "run probe --fenced -- sleep 13")).await;
+    let status = succeeds(with_max_ttl(&cluster, "8s", "status")).await;
     assert_eq!(status.matches("elections: can vote").count(), 3, "{status}");
 }

@@ -9,7 +9,7 @@ use harness::judge::{Hold, assert_no_violation};
 use harness::load::Witness;
 use harness::{Cluster, PROMPT, promptly, soon};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, Guard, Redlock};
+use redlock_quorum::{AcquireError, Guard, Redlock, ReleaseError};
 use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -35,7 +35,9 @@ async fn one_gets_it(clients: &[Redlock], resource: &str) {
     let guards = all_try(clients, resource).await;
     assert_eq!(guards.len(), 1, "of {} in {resource}", clients.len());
     for guard in guards {
-        promptly(guard.release()).await.expect("the lock was held");
+        // With a bare majority of the keys, a release waits only 0.25 s for the last server.
+        let release = promptly(guard.release()).await;
+        assert!(matches!(release, Ok(()) | Err(ReleaseError::NotConfirmed(_))), "{release:?}");
     }
 }
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use harness::{Cluster, FOREIGN, LONG_TTL, Outcome, PROMPT, outcome, promptly, until};
+use harness::{Cluster, FOREIGN, LONG_TTL, Outcome, PROMPT, SHORT_TTL, outcome, promptly, until};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AnyLock, ExtendError, Guard, Redlock, ReleaseError, Renewal};
 use tokio::time::sleep;
@@ -18,9 +18,6 @@ on_both!(
 );
 
 const KEY: &str = "redlock:job";
-
-/// For locks that must expire during the test.
-const SHORT_TTL: Duration = Duration::from_secs(1);
 
 /// What has happened to a lock since it was acquired. A minority is the largest number of nodes that may fail, and a majority is
 /// one more.
@@ -327,7 +324,7 @@ async fn extend_never_shortens_a_lock_and_respects_max_ttl(backend: Backend) {
     };
     for renewal in [Renewal::WhileHeld, Renewal::Never] {
         let guard = nodes.acquired_on_all(redlock.mutex("a").renewal(renewal)).await;
-        for (ttl, lasts) in [(harness::SHORT_TTL, LONG_TTL), (MAX_TTL, MAX_TTL)] {
+        for (ttl, lasts) in [(SHORT_TTL, LONG_TTL), (MAX_TTL, MAX_TTL)] {
             guard.extend(ttl).await.expect("a majority confirms");
             assert_lasts(&guard, lasts).await;
         }

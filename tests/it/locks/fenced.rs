@@ -15,10 +15,10 @@ use redlock_quorum::{
 use crate::common::{connected, counted_client};
 
 /// The ttl of all locks, and the `max_ttl`.
-pub(super) const TTL: Duration = Duration::from_secs(2);
+pub(super) const TTL: Duration = SHORT_TTL;
 
 /// After a data loss, a node cannot vote for this time: the ttl, plus the allowance for a slow clock.
-pub(super) const WAIT: Duration = Duration::from_millis(2_022);
+pub(super) const WAIT: Duration = Duration::from_millis(8_082);
 
 const KEY: &str = "redlock:job";
 
@@ -336,6 +336,8 @@ impl Hold {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn jumping_server_clocks_never_repeat_a_fencing_token() {
+    // Short, so that the clocks of the servers stay within ten minutes of the true time.
+    const TTL: Duration = Duration::from_secs(2);
     let clocks: Vec<Clock> = (0..3).map(|_| Clock::stopped().expect("a clock")).collect();
     clocks.iter().for_each(|clock| clock.run_at(TRUE_RATE));
     let servers = join_all(clocks.iter().map(Server::start_with_clock)).await;

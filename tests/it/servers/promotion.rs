@@ -1,18 +1,14 @@
 //! A server that may have been promoted. It cannot tell when, so the first client that connects starts the wait. Later clients wait only
 //! for the rest of it.
 
-use std::time::Duration;
-
 use futures::future::join;
-use harness::{Cluster, Server, over, promptly, until};
+use harness::{Cluster, SHORT_TTL, Server, over, promptly, until};
 use redlock_quorum::{AcquireError, NodeConfig, RestartProtection};
-
-/// The `max_ttl`.
-const TTL: Duration = Duration::from_secs(2);
 
 /// Whether a new client can get locks from the server at once.
 async fn votes_at_once(node: impl Into<NodeConfig>) -> bool {
-    let builder = over([node]).restart_protection(RestartProtection::Standard).ttl(TTL).max_ttl(TTL);
+    let builder =
+        over([node]).restart_protection(RestartProtection::Standard).ttl(SHORT_TTL).max_ttl(SHORT_TTL);
     let redlock = builder.connect_lazy().expect("valid settings");
     match promptly(redlock.mutex("job").try_acquire()).await {
         Ok(guard) => {

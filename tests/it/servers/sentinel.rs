@@ -11,6 +11,7 @@ use harness::{Cluster, PROMPT, SHORT_TTL, over, promptly, soon, until, until_wit
 use redlock_quorum::{AcquireError, ConnectError, FencingToken, Redlock, RedlockBuilder, RestartProtection};
 
 use crate::common::busy_locks::{Busy, PLAIN};
+use crate::common::connected;
 
 /// The ttl and the `max_ttl` of locks that a failover must end. A test that must keep a lock uses [`SHORT_TTL`].
 const TTL: Duration = Duration::from_secs(1);
@@ -79,7 +80,8 @@ async fn lock_moves_once(mut watched: Watched, replace_master: impl AsyncFnOnce(
 
     // Clients of an earlier version let a server vote without storing the number of the failover. Then the former one is still there.
     watched.replica.type_in::<()>("HSET redlock#node epoch 0:another-process").await;
-    let newcomer = connect(watched.address()).await;
+    // By default, a try would wait only a quarter of the short ttl for its reply.
+    let newcomer = connected(builder(watched.address()).node_timeout(TTL * 3 / 4)).await;
     let guard = newcomer.fenced_mutex("other").try_acquire().await.expect("the master can still vote");
     assert!(guard.is_some());
 }
@@ -96,7 +98,7 @@ async fn planned_failover_never_has_two_holders() {
 /// Guarantee: Failover with Sentinel
 #[tokio::test]
 async fn master_that_is_promoted_again_cannot_vote_at_once() {
-    const TTL: Duration = Duration::from_secs(4);
+    const TTL: Duration = SHORT_TTL;
     let watched = Watched::start(1, DOWN_AFTER).await;
     let connect = async || {
         let connected = async || builder(watched.address()).ttl(TTL).max_ttl(TTL).connect().await;
@@ -173,7 +175,7 @@ pub(crate) async fn thawed_client_needs_one_call(builder: RedlockBuilder) {
 
 #[tokio::test]
 async fn thawed_client_gets_a_lock_with_its_first_call() {
-    const TTL: Duration = Duration::from_secs(4);
+    const TTL: Duration = SHORT_TTL;
     let watched = Watched::start(1, PROMPT).await;
     let builder = builder(watched.address()).ttl(TTL).max_ttl(TTL);
     let busy = Busy::start([(); 2].map(|()| builder.clone().connect_lazy().expect("valid settings"))).await;
@@ -313,7 +315,7 @@ async fn sentinel_without_a_majority_is_not_trusted() {
     let watched = Watched::start(3, DOWN_AFTER).await;
     // The client finds the other Sentinels.
     let redlock = connect(address(&watched.sentinels[..1])).await;
-    let guard = redlock.mutex("job").try_acquire().await.expect("a vote").expect("free");
+    let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
     let problem = async || redlock.diagnose().await.nodes()[0].trouble().map(str::to_owned);
     watched.sentinels[2].process.stop();
     drop(connect(address(&watched.sentinels[..1])).await);

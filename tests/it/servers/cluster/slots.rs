@@ -106,9 +106,11 @@ async fn moved_vote_counts_once(moved: &str, from: usize, to: usize) {
     let started = Instant::now();
     cluster.move_slot(moved, &cluster.masters[from], &cluster.masters[to]).await;
 
-    let slot: u16 = cluster.masters[to].type_in(&format!("CLUSTER KEYSLOT {moved}")).await;
+    let slot = cluster.masters[to].slot_of(moved).await;
     let trouble = trouble_with(&holder, "is the same server as").await;
-    assert!(trouble.contains(&format!("hash slots {slot} and")), "{trouble}");
+    // After a reconnect, either of the two votes can be the one that counts.
+    let forms = [format!("hash slots {slot} and"), format!(" and {slot}:")];
+    assert!(forms.iter().any(|form| trouble.contains(form)), "{trouble}");
     let diagnosis = holder.diagnose().await;
     assert_eq!(
         (diagnosis.voting(), diagnosis.findings()[0].severity()),
