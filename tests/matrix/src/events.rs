@@ -63,7 +63,7 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
         }
 
         (Event::DurableRestart, servers) => {
-            longest_restart = Some(restart_with_data(servers.masters()).await)
+            longest_restart = Some(restart_with_data(servers.masters()).await);
         }
         (Event::RollingRestart | Event::SlowRollingRestart, servers) => {
             let pause = Duration::from_secs(if event == Event::RollingRestart { 0 } else { 5 });
@@ -81,7 +81,7 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             clients.recovery("while a server is down").await;
             match event {
                 Event::DownAndRestart => {
-                    longest_restart = Some(restart_with_data(&mut servers.masters()[1..2]).await)
+                    longest_restart = Some(restart_with_data(&mut servers.masters()[1..2]).await);
                 }
                 _ => servers.masters()[1].restart_empty().await,
             }
