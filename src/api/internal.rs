@@ -31,8 +31,8 @@ pub const MIN_SLOT_TIME: Duration = slot::MIN_TIME;
 /// How long a named slot is recorded by default.
 pub const RECORD_OF_NAMED_SLOT: Duration = slot::RECORD_OF_NAMED_SLOT;
 
-/// The two halves of [`RedlockBuilder::connect`]: the client, and the wait until it is ready. So the caller can
-/// ask the client why the wait takes long, or has failed.
+/// The two halves of [`RedlockBuilder::connect`]: the client, and the wait until it is ready. So the caller
+/// can ask the client why the wait takes long, or has failed.
 pub fn start_client(
     builder: RedlockBuilder,
 ) -> Result<(Redlock, impl Future<Output = Result<(), ConnectError>>), ConnectError> {

@@ -1,7 +1,8 @@
 //! Names the future that a closure returns.
 //!
-//! The future of a call such as [`Mutex::run`](crate::Mutex::run) does not borrow the mutex. Rust only allows this if all type parameters have names. A
-//! third parameter for the future of the closure would break programs that write `run::<u32, _>(..)`.
+//! The future of a call such as [`Mutex::run`](crate::Mutex::run) does not borrow the mutex. Rust only allows
+//! this if all type parameters have names. A third parameter for the future of the closure would break
+//! programs that write `run::<u32, _>(..)`.
 
 /// A closure or function with these arguments, for example `(LockHandle,)`.
 pub trait Returns<Arguments> {

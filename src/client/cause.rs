@@ -1,4 +1,5 @@
-//! Why a caller does not get a lock. Only the first caller in the local queue asks the nodes, so the others report what it sees.
+//! Why a caller does not get a lock. Only the first caller in the local queue asks the nodes, so the others
+//! report what it sees.
 
 use std::sync::Arc;
 

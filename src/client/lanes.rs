@@ -1,4 +1,5 @@
-//! What the callers in the local queues of readers and of semaphores leave for the next one. `kinds/` uses it.
+//! What the callers in the local queues of readers and of semaphores leave for the next one. `kinds/` uses
+//! it.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,7 +1,9 @@
-//! Wakes the observers of an election when its keys may have changed. A wake-up is only a hint: the observer then asks the nodes.
+//! Wakes the observers of an election when its keys may have changed. A wake-up is only a hint: the observer
+//! then asks the nodes.
 //!
-//! The nodes report the changes of other clients (`CLIENT TRACKING`), so observers need no place on the wait list, where they would
-//! take notifications from candidates. The nodes do not report this client's own changes: whatever makes one calls [`Observers::wake`].
+//! The nodes report the changes of other clients (`CLIENT TRACKING`), so observers need no place on the wait
+//! list, where they would take notifications from candidates. The nodes do not report this client's own
+//! changes: whatever makes one calls [`Observers::wake`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,9 @@
-//! The local queue. Of all callers of one `Redlock` and its clones, only one at a time has the *turn* to ask the nodes for a lock. The
-//! others wait here, in the order of their numbers. Only readers all have a turn at once.
+//! The local queue. Of all callers of one `Redlock` and its clones, only one at a time has the *turn* to ask
+//! the nodes for a lock. The others wait here, in the order of their numbers. Only readers all have a turn at
+//! once.
 //!
-//! A free turn is only offered: the first caller takes it when it is polled. So a call that starts again is still ahead of later ones.
+//! A free turn is only offered: the first caller takes it when it is polled. So a call that starts again is
+//! still ahead of later ones.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
@@ -19,7 +21,8 @@ use crate::protocol::turns::{IdleTurns, SHORT_YIELD, Turns};
 use crate::protocol::wire::Key;
 use crate::system::sync::lock;
 
-/// One lane: a queue for each key. The callers in a queue share an `S`, until none of them waits or has the turn.
+/// One lane: a queue for each key. The callers in a queue share an `S`, until none of them waits or has the
+/// turn.
 pub(crate) struct Queues<S> {
     context: Arc<ClientContext>,
     index: Mutex<Index<S>>,
@@ -43,7 +46,8 @@ pub(crate) struct Queue<S> {
     positions: usize,
     /// The callers that have not had their turn, by their number.
     line: BTreeMap<u64, Caller>,
-    /// These callers get the next turn only if there is no other: see [`Turns::leave`]. Begins behind the last caller that had the turn.
+    /// These callers get the next turn only if there is no other: see [`Turns::leave`]. Begins behind the
+    /// last caller that had the turn.
     passed_over: Range<u64>,
     /// The number of callers that wait, plus the one that has the turn.
     present: usize,
@@ -57,7 +61,8 @@ struct Caller {
     waker: Option<Waker>,
 }
 
-/// The place of a caller in a queue. It can outlive the turn: that of a holder stays until its release is answered.
+/// The place of a caller in a queue. It can outlive the turn: that of a holder stays until its release is
+/// answered.
 pub(crate) struct Position<S: Default> {
     queues: Arc<Queues<S>>,
     key: Key,
@@ -200,7 +205,8 @@ impl<S: Default> Queue<S> {
 }
 
 impl<S: Default> Position<S> {
-    /// Waits for the turn. Fails at once if `max_waiters` callers are already waiting. The one that has the turn does not count.
+    /// Waits for the turn. Fails at once if `max_waiters` callers are already waiting. The one that has the
+    /// turn does not count.
     pub(crate) async fn wait_for_turn(&mut self, max_waiters: usize) -> Result<(), Full> {
         poll_fn(|context| {
             let (Stage::Joined(number) | Stage::Waiting(number)) = self.stage else {
@@ -285,7 +291,8 @@ impl<S: Default> Drop for Position<S> {
         }
         let was_handed_off = is_last && queue.turns.has_handed_off();
         drop((queue, index));
-        // The last holder handed the lock over, but no local caller has acquired it. So no release will notify other clients.
+        // The last holder handed the lock over, but no local caller has acquired it. So no release will
+        // notify other clients.
         if was_handed_off {
             self.queues.context.notify_another(&self.key);
         }

@@ -1,6 +1,6 @@
-//! Wakes each held lock when its renewal is due, with one task for all locks of a client. This file does not know what a lock is:
-//! the lock itself decides whether to extend, to stop waiting for a node, or to report its loss. If more locks are due than the servers
-//! can extend, those that end first go first.
+//! Wakes each held lock when its renewal is due, with one task for all locks of a client. This file does not
+//! know what a lock is: the lock itself decides whether to extend, to stop waiting for a node, or to report
+//! its loss. If more locks are due than the servers can extend, those that end first go first.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -20,8 +20,9 @@ const MOST_AT_ONCE: usize = 64;
 /// The number of entries that are moved before the task yields. This is much faster than waking them.
 const MOST_MOVED: usize = 512;
 
-/// The number of locks that are extended at the same time. The others wait here, and not on the way to the servers, where each extension
-/// would arrive too late. A server needs about 30 ms for this number. Without the limit, a client can get and hold about half as many locks.
+/// The number of locks that are extended at the same time. The others wait here, and not on the way to the
+/// servers, where each extension would arrive too late. A server needs about 30 ms for this number. Without
+/// the limit, a client can get and hold about half as many locks.
 const MOST_EXTENDING: usize = 4_096;
 
 /// The entries, and when each is due.
@@ -38,8 +39,8 @@ struct Schedule<T> {
     entries: BTreeMap<(Instant, u64), (WakeTime, Arc<T>)>,
     /// Entries that were due, sorted by `latest`.
     waiting: BTreeMap<(Instant, u64), (WakeTime, Arc<T>)>,
-    /// When the task wakes next. The removal of an entry does not move this to a later time. Otherwise, the next entry
-    /// would have to wake the task to move it back.
+    /// When the task wakes next. The removal of an entry does not move this to a later time. Otherwise, the
+    /// next entry would have to wake the task to move it back.
     next_check_at: Instant,
 }
 
@@ -57,8 +58,8 @@ impl<T> Default for Renewals<T> {
 }
 
 impl<T> Renewals<T> {
-    /// Adds, moves or removes an entry, depending on the old and the new time. This is one step under the lock, so
-    /// that [`all`](Self::all) never misses an entry.
+    /// Adds, moves or removes an entry, depending on the old and the new time. This is one step under the
+    /// lock, so that [`all`](Self::all) never misses an entry.
     pub(crate) fn reschedule(
         &self,
         (number, entry): (u64, &Arc<T>),
@@ -74,8 +75,8 @@ impl<T> Renewals<T> {
         let mut is_news = false;
         if let Some(time) = to {
             schedule.entries.insert((time.due, number), (time, entry.clone()));
-            // If `next_check_at` has passed, the machine was suspended, and the timer may still be late. Wake the task
-            // now.
+            // If `next_check_at` has passed, the machine was suspended, and the timer may still be late. Wake
+            // the task now.
             is_news = time.due < schedule.next_check_at || schedule.next_check_at < now;
             schedule.next_check_at = schedule.next_check_at.min(time.due);
         }
@@ -94,7 +95,8 @@ impl<T> Renewals<T> {
         self.extending.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Half of the extensions must end before the waiting entries are woken, so that their commands are sent in the same writes.
+    /// Half of the extensions must end before the waiting entries are woken, so that their commands are sent
+    /// in the same writes.
     pub(crate) fn extension_ends(&self) {
         if self.extending.fetch_sub(1, Ordering::AcqRel) == MOST_EXTENDING / 2 {
             let mut schedule = lock(&self.schedule);
@@ -161,8 +163,8 @@ impl<T> Renewals<T> {
         }
     }
 
-    /// Returns the entries to wake, or when to check again. Locks that are woken together send their commands in the same
-    /// writes.
+    /// Returns the entries to wake, or when to check again. Locks that are woken together send their commands
+    /// in the same writes.
     fn due(&self, now: Instant) -> Result<Vec<Arc<T>>, Instant> {
         let mut schedule = lock(&self.schedule);
         if now < schedule.next_check_at {
@@ -190,7 +192,8 @@ impl<T> Renewals<T> {
 }
 
 impl<T> Schedule<T> {
-    /// Moves an entry that is due to the waiting ones, or one that has waited for too long back. Returns whether there was one.
+    /// Moves an entry that is due to the waiting ones, or one that has waited for too long back. Returns
+    /// whether there was one.
     fn move_first(&mut self, now: Instant, is_full: bool) -> bool {
         if let Some(first) = self.waiting.first_entry()
             && is_full

@@ -1,4 +1,5 @@
-//! Which lock a caller wants, and its settings. The settings are checked by the first call, so that setters cannot fail.
+//! Which lock a caller wants, and its settings. The settings are checked by the first call, so that setters
+//! cannot fail.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

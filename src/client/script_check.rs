@@ -1,7 +1,8 @@
 //! Finds out whether the nodes run the scripts that inspect, extend and release a lock.
 //!
-//! A plain lock is acquired without a script. So a Redis user who may not load scripts would notice a missing one only after the
-//! work has begun. Such a user may not call `SCRIPT EXISTS` either, so the check calls each script in a way that changes nothing.
+//! A plain lock is acquired without a script. So a Redis user who may not load scripts would notice a missing
+//! one only after the work has begun. Such a user may not call `SCRIPT EXISTS` either, so the check calls
+//! each script in a way that changes nothing.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ pub(crate) struct ScriptCheck {
 }
 
 impl ScriptCheck {
-    /// Calls each script on `key`, which any client may hold. Waits until `needed` nodes have run it, at most for one round.
+    /// Calls each script on `key`, which any client may hold. Waits until `needed` nodes have run it, at most
+    /// for one round.
     pub(crate) async fn run(context: &ClientContext, config: &LockConfig, key: &Key, needed: usize) -> Self {
         let probes = probes(key);
         let is_enough = |round: &Round| round.is_complete() || executions(round) >= needed;
@@ -43,7 +45,8 @@ impl ScriptCheck {
     }
 }
 
-/// No lock has these values. They differ, because an extension is not repeated with the text of its script once its release is sent.
+/// No lock has these values. They differ, because an extension is not repeated with the text of its script
+/// once its release is sent.
 fn probes(key: &Key) -> [Command; 3] {
     [
         Command::Inspect { key: key.clone() },
@@ -68,7 +71,8 @@ fn executions(round: &Round) -> usize {
     round.count_all(|answer| !matches!(answer, Answer::Unknown(_)))
 }
 
-/// A missing script shows as `NOPERM` if the user has lost the permission for `EVAL` since the client connected.
+/// A missing script shows as `NOPERM` if the user has lost the permission for `EVAL` since the client
+/// connected.
 fn refusal(answer: &Answer) -> Option<&Refusal> {
     let Answer::Unknown(Unknown::Refused(refusal)) = answer else { return None };
     matches!(refusal, Refusal::NoScript | Refusal::NoPermission(_)).then_some(refusal)

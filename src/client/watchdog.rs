@@ -1,4 +1,5 @@
-//! Checks the pending calls of a client regularly. It runs beside the renewals, so it works while the callers are not polled.
+//! Checks the pending calls of a client regularly. It runs beside the renewals, so it works while the callers
+//! are not polled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,8 +13,8 @@ use crate::system::sync::lock;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) trait Watched: Send + Sync {
-    /// Returns `true` if the caller was found asleep. It is rarely the only one, so the next check `is_thorough`: it also
-    /// wakes the calls that only wait in a local queue.
+    /// Returns `true` if the caller was found asleep. It is rarely the only one, so the next check
+    /// `is_thorough`: it also wakes the calls that only wait in a local queue.
     fn check(&self, now: Instant, is_thorough: bool) -> bool;
 }
 

@@ -30,7 +30,8 @@ pub(crate) enum DirectoryKind {
     Cluster,
 }
 
-/// The parts of `redis+sentinel://login@host1,host2/path?query`, or of the same with `+cluster`. URL parsers allow only one host.
+/// The parts of `redis+sentinel://login@host1,host2/path?query`, or of the same with `+cluster`. URL parsers
+/// allow only one host.
 #[derive(Clone, Copy)]
 pub(crate) struct DirectoryUrl<'a> {
     pub(crate) kind: DirectoryKind,
@@ -63,7 +64,8 @@ impl<'a> DirectoryUrl<'a> {
     }
 }
 
-/// Splits an address that names Sentinels or members of a cluster: `redis+sentinel://host/master` becomes `redis` and `host/master`.
+/// Splits an address that names Sentinels or members of a cluster: `redis+sentinel://host/master` becomes
+/// `redis` and `host/master`.
 fn directory_scheme(address: &str) -> (&str, Option<DirectoryKind>, &str) {
     let (scheme, rest) = address.split_at(scheme_length(address));
     match scheme.split_once('+') {
@@ -112,8 +114,8 @@ pub(crate) fn corrected_scheme(address: &str) -> Option<String> {
 
 pub(crate) const LIST: &str = "one address, or a list with commas and without quotes: host1,host2,host3";
 
-/// Returns `true` if a text contains several addresses, or a quote at its end. A login and the path of a socket can contain any
-/// of these characters, except a second `://`.
+/// Returns `true` if a text contains several addresses, or a quote at its end. A login and the path of a
+/// socket can contain any of these characters, except a second `://`.
 pub(crate) fn is_list(address: &str) -> bool {
     let place = address.split('?').next().unwrap_or_default();
     let is_path = place[..scheme_length(place)].to_ascii_lowercase().ends_with("unix://");
@@ -142,8 +144,9 @@ pub(crate) fn wrong_host(url: &str) -> Option<&'static str> {
     }
 }
 
-/// Checks that each option in the query of a URL has an effect. Otherwise, a client with `redis://host?db=2` would lock in
-/// database 0. `database` is the one that the URL selects. The error says what the address must be.
+/// Checks that each option in the query of a URL has an effect. Otherwise, a client with `redis://host?db=2`
+/// would lock in database 0. `database` is the one that the URL selects. The error says what the address must
+/// be.
 pub(crate) fn check_options(url: &str, is_socket: bool, database: i64) -> Result<(), String> {
     let (place, query) = url.split_once('?').unwrap_or((url, ""));
     if url.contains('#') {

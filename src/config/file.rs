@@ -1,5 +1,5 @@
-//! Reads the settings of a client with `serde`. Derived implementations do not fit: their errors show the wrong value or the unknown
-//! key, and both can be a password. So any input is first read as a [`Value`].
+//! Reads the settings of a client with `serde`. Derived implementations do not fit: their errors show the
+//! wrong value or the unknown key, and both can be a password. So any input is first read as a [`Value`].
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Logins that can change while a client runs: tokens that expire, and passwords in files.
 //!
-//! One attempt to connect opens several connections if the node has Sentinels or is in a cluster. It asks for the login once, and
-//! [pins](LoginSource::pinned) it for all of them.
+//! One attempt to connect opens several connections if the node has Sentinels or is in a cluster. It asks for
+//! the login once, and [pins](LoginSource::pinned) it for all of them.
 
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,7 +17,8 @@ use tokio::time::{Instant as Timer, sleep_until, timeout, timeout_at};
 use crate::protocol::text::{SettingsError, printable};
 use crate::system::calls::{on_thread, read_file};
 
-/// The limit in bytes for a user name, a password and a password file. The tokens of cloud services have a few kilobytes.
+/// The limit in bytes for a user name, a password and a password file. The tokens of cloud services have a
+/// few kilobytes.
 const MAX_LOGIN: usize = 64 * 1024;
 
 /// The first request to an identity service can be slow, for example because it must look up a name.
@@ -26,7 +27,8 @@ const MAX_WAIT: Duration = Duration::from_secs(15);
 /// A call that takes longer may hang, and a holder must reconnect soon to notice an empty restart.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Enough for the connections of an ordinary attempt. Later ones ask again, because the login may have changed.
+/// Enough for the connections of an ordinary attempt. Later ones ask again, because the login may have
+/// changed.
 const PINNED_FOR: Duration = Duration::from_secs(1);
 
 /// Where to ask for the login at each connect.
@@ -71,7 +73,8 @@ impl LoginSource {
         LoginSource { origin: Origin::File { setting, path: path.into() }, pinned: None }
     }
 
-    /// Refuses a file that is too large. A missing one is no error yet, because another process may still write it.
+    /// Refuses a file that is too large. A missing one is no error yet, because another process may still
+    /// write it.
     pub(crate) fn check(&self) -> Result<(), SettingsError> {
         if let Origin::File { setting, path } = &self.origin
             && let Ok(metadata) = path.metadata()
@@ -91,8 +94,8 @@ impl LoginSource {
         Ok(LoginSource { origin: self.origin.clone(), pinned: Some((login, until)) })
     }
 
-    /// Returns the login that is valid now. `connect_timeout` is `None` unless the user has set it. An error is
-    /// ready to be shown.
+    /// Returns the login that is valid now. `connect_timeout` is `None` unless the user has set it. An error
+    /// is ready to be shown.
     pub(crate) async fn current(&self, connect_timeout: Option<Duration>) -> Result<Login, String> {
         let answer = match connect_timeout {
             Some(limit) => timeout(limit, self.ask()).await,
@@ -101,7 +104,8 @@ impl LoginSource {
         answer.map_err(|_| self.explain_timeout(connect_timeout))?
     }
 
-    /// A slow call looks like one that hangs. So the first call continues, and one retry at a time runs beside it.
+    /// A slow call looks like one that hangs. So the first call continues, and one retry at a time runs
+    /// beside it.
     async fn ask_with_retries(&self) -> Result<Login, String> {
         let mut first = pin!(self.ask());
         if let Ok(answer) = timeout(RETRY_AFTER, &mut first).await {
@@ -147,7 +151,8 @@ impl LoginSource {
         }
     }
 
-    /// Explains why a server has rejected this password. The client sends even an empty or strange one, because it can be right.
+    /// Explains why a server has rejected this password. The client sends even an empty or strange one,
+    /// because it can be right.
     pub(crate) fn explain_rejection(&self, password: &str) -> String {
         let name = self.name();
         let remedy = match self.origin {
@@ -272,7 +277,8 @@ mod tests {
         assert!(limited.ends_with("a longer connect_timeout than 20s at 20s, calls: 1"), "{limited}");
     }
 
-    /// Connections to Sentinels and cluster members are replaced long after the attempt, when its token may have expired.
+    /// Connections to Sentinels and cluster members are replaced long after the attempt, when its token may
+    /// have expired.
     #[tokio::test(start_paused = true)]
     async fn pinned_login_is_repeated_for_a_second_after_the_answer() {
         let (source, _) = source_with(&[(1_500, Ok("old")), HANGS, (0, Ok("new"))]);

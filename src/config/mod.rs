@@ -1,4 +1,5 @@
-//! What users write: the settings of a client and of its nodes, in code, in the environment and in files. Nothing here connects.
+//! What users write: the settings of a client and of its nodes, in code, in the environment and in files.
+//! Nothing here connects.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -1,8 +1,9 @@
 //! Texts that people write into files, variables and options.
 //!
-//! A wrong name of a lock or a namespace causes no error: two machines would silently use two locks. So names are checked
-//! here. Texts from Rust code are used as they are. The other texts need no check, because a mistake is noticed at once: the
-//! server checks user names and passwords, and the system checks the paths of files.
+//! A wrong name of a lock or a namespace causes no error: two machines would silently use two locks. So names
+//! are checked here. Texts from Rust code are used as they are. The other texts need no check, because a
+//! mistake is noticed at once: the server checks user names and passwords, and the system checks the paths of
+//! files.
 
 /// The name of each setting in a file and in the environment. The nodes are read separately.
 pub(crate) const NAMES: [(&str, &str); 21] = [
@@ -32,8 +33,8 @@ pub(crate) const NAMES: [(&str, &str); 21] = [
 /// The variable with the addresses.
 pub(crate) const NODES: &str = "REDLOCK_NODES";
 
-/// Editors and web pages insert these unnoticed: the byte order mark, the zero width space and the word joiner. U+200C and U+200D
-/// are allowed, because Persian and emoji need them.
+/// Editors and web pages insert these unnoticed: the byte order mark, the zero width space and the word
+/// joiner. U+200C and U+200D are allowed, because Persian and emoji need them.
 const INVISIBLE: [char; 3] = ['\u{feff}', '\u{200b}', '\u{2060}'];
 
 /// Checks the name of a namespace, a holder, a lock or a slot. The error says what the name must be.
@@ -51,10 +52,11 @@ pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     )
 }
 
-/// Returns the variable that was probably meant, if the name of a variable differs from it by one letter, or by two letters
-/// in the wrong order.
+/// Returns the variable that was probably meant, if the name of a variable differs from it by one letter, or
+/// by two letters in the wrong order.
 ///
-/// Variables with other names are normal. For example, Kubernetes sets `REDLOCK_PORT` for a service with the name `redlock`.
+/// Variables with other names are normal. For example, Kubernetes sets `REDLOCK_PORT` for a service with the
+/// name `redlock`.
 pub(crate) fn misspelled(variable: &str) -> Option<&'static str> {
     let known = || NAMES.iter().map(|(_, name)| *name).chain([NODES]);
     if known().any(|name| name == variable) {

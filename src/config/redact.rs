@@ -1,12 +1,13 @@
-//! Hides the secrets in an address. No error or log line may show a password, even if the user put it in the wrong place. So this
-//! file also reads addresses that are invalid, and hides each part that it does not recognise.
+//! Hides the secrets in an address. No error or log line may show a password, even if the user put it in the
+//! wrong place. So this file also reads addresses that are invalid, and hides each part that it does not
+//! recognise.
 
 use std::net::Ipv6Addr;
 
 use super::address::{scheme_length, separates_addresses};
 
-/// Replaces everything in an address that may be a password with `***`: before the `@`, in the place of a port, or
-/// after `pass=`.
+/// Replaces everything in an address that may be a password with `***`: before the `@`, in the place of a
+/// port, or after `pass=`.
 pub(crate) fn without_password(address: &str) -> String {
     let (scheme, rest) = address.split_at(scheme_length(address));
     if scheme.is_empty() {
@@ -64,7 +65,8 @@ fn without_secret(part: &str) -> String {
     }
 }
 
-/// Hides a port that is not a number. If the user wrote a login without a host, the password is in the place of the port.
+/// Hides a port that is not a number. If the user wrote a login without a host, the password is in the place
+/// of the port.
 fn hide_invalid_port(place: &str) -> String {
     let authority = place.split('/').next().unwrap_or_default();
     let is_port = |text: &str| text.bytes().all(|digit| digit.is_ascii_digit()) || text.ends_with(']');

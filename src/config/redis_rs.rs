@@ -1,4 +1,5 @@
-//! Creates nodes from the settings of the crate `redis`. They become an address, which is checked like any other.
+//! Creates nodes from the settings of the crate `redis`. They become an address, which is checked like any
+//! other.
 
 use redis::{Client, ConnectionAddr, ConnectionInfo};
 
@@ -6,11 +7,13 @@ use super::address::is_host;
 use super::node::{NodeConfig, Nodes};
 use crate::protocol::text::SettingsError;
 
-/// Takes over the host and port or the socket, TLS, the user name, the password and the database. Locks use their own connections.
+/// Takes over the host and port or the socket, TLS, the user name, the password and the database. Locks use
+/// their own connections.
 ///
-/// [`connect`](crate::RedlockBuilder::connect) refuses `insecure`, `tls_params`, and the TCP settings `keepalive`, `linger_time` and
-/// `user_timeout`. The protocol version and the library name only concern the crate `redis`, and are ignored. A credentials provider is
-/// not visible here: set [`credentials`](NodeConfig::credentials) instead.
+/// [`connect`](crate::RedlockBuilder::connect) refuses `insecure`, `tls_params`, and the TCP settings
+/// `keepalive`, `linger_time` and `user_timeout`. The protocol version and the library name only concern the
+/// crate `redis`, and are ignored. A credentials provider is not visible here: set
+/// [`credentials`](NodeConfig::credentials) instead.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,4 +1,5 @@
-//! What a node has to tell its clients at once. The caller of the node may hold a lock that these clients need, so it decides when.
+//! What a node has to tell its clients at once. The caller of the node may hold a lock that these clients
+//! need, so it decides when.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -26,8 +27,8 @@ impl Deliveries {
         self.0.append(&mut later.0);
     }
 
-    /// A delivery can cause further ones. The outermost call on a thread runs them all in a loop, so they keep their order, and the
-    /// stack does not grow.
+    /// A delivery can cause further ones. The outermost call on a thread runs them all in a loop, so they
+    /// keep their order, and the stack does not grow.
     pub(crate) fn run(mut self) {
         if self.0.is_empty() {
             return;

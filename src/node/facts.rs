@@ -101,8 +101,8 @@ pub(crate) enum Missing {
 }
 
 impl ServerInfo {
-    /// Returns the role of a server that says that it is no master. It may still accept writes, like an active
-    /// replica of KeyDB.
+    /// Returns the role of a server that says that it is no master. It may still accept writes, like an
+    /// active replica of KeyDB.
     pub(crate) fn other_role(&self) -> Option<&str> {
         self.role.as_deref().filter(|role| *role != "master")
     }

@@ -1,4 +1,5 @@
-//! Everything that goes into the state machine of a [`Claim`](super::claim::Claim), and everything that comes out.
+//! Everything that goes into the state machine of a [`Claim`](super::claim::Claim), and everything that comes
+//! out.
 //!
 //! ```text
 //!   caller, holder ─┐                      ┌─► commands to the nodes
@@ -19,8 +20,8 @@ use super::wire::{Answer, Command, Key, LeaseId, NodeAnswer, NodeIndex, Signatur
 /// Input of a claim. Each event also reports the current time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// Sent by a timer at [`Claim::wake_at`](super::claim::Claim::wake_at). A tick only reports the time, so additional
-    /// ticks do no harm.
+    /// Sent by a timer at [`Claim::wake_at`](super::claim::Claim::wake_at). A tick only reports the time, so
+    /// additional ticks do no harm.
     Tick,
     /// Sent by the task of a node, once for each [`Action::Send`]: a reply, or the reason why there is none.
     Answer {
@@ -35,29 +36,32 @@ pub enum Event {
         ticket: Ticket,
         ttl: Ttl,
     },
-    /// Sent to a holder by the task of a node, if another client may have changed a key. The claim checks whether it
-    /// still has the lock.
+    /// Sent to a holder by the task of a node, if another client may have changed a key. The claim checks
+    /// whether it still has the lock.
     KeyChanged,
-    /// Sent to a holder after a node was connected again, because it may have restarted and lost its keys. Also sent soon after a
-    /// win in which a node denied its vote. The claim checks all nodes at once, and sets missing keys again.
+    /// Sent to a holder after a node was connected again, because it may have restarted and lost its keys.
+    /// Also sent soon after a win in which a node denied its vote. The claim checks all nodes at once, and
+    /// sets missing keys again.
     RestoreKeys,
-    /// A node reports that the lock is free, and that this claim is the next waiter. Both can be wrong, so the
-    /// notification is not a vote: the claim tries again, or asks who holds the lock.
+    /// A node reports that the lock is free, and that this claim is the next waiter. Both can be wrong, so
+    /// the notification is not a vote: the claim tries again, or asks who holds the lock.
     Notified {
         /// The node that sent the notification.
         node: NodeIndex,
     },
-    /// Sent to a waiter after a connection was down. A notification may have been lost, or the node may have lost its
-    /// wait list, so the claim soon asks again who holds the lock.
+    /// Sent to a waiter after a connection was down. A notification may have been lost, or the node may have
+    /// lost its wait list, so the claim soon asks again who holds the lock.
     InspectAgain,
     /// Sent by the holder, to release the lock. [`Notice::Released`] follows.
     Release,
-    /// Like [`Release`](Event::Release), but another caller of this client goes next. So the nodes notify no other client.
+    /// Like [`Release`](Event::Release), but another caller of this client goes next. So the nodes notify no
+    /// other client.
     HandOff,
-    /// The caller gives up before it has received the lock. The claim deletes all its keys, even during `hold_at_least`.
+    /// The caller gives up before it has received the lock. The claim deletes all its keys, even during
+    /// `hold_at_least`.
     Abandon,
-    /// The library ends the hold, but the holder may still be stopping. The claim stops renewing, and keeps its keys until the
-    /// validity ends or the holder releases them.
+    /// The library ends the hold, but the holder may still be stopping. The claim stops renewing, and keeps
+    /// its keys until the validity ends or the holder releases them.
     Revoke,
 }
 
@@ -78,7 +82,8 @@ pub enum Action {
 /// What a claim reports to its caller or holder.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Notice {
-    /// The lock is acquired. It ends with [`Lost`](Notice::Lost), [`Released`](Notice::Released) or [`Event::Revoke`].
+    /// The lock is acquired. It ends with [`Lost`](Notice::Lost), [`Released`](Notice::Released) or
+    /// [`Event::Revoke`].
     Won,
     /// The claim gave up, and its keys are rolled back. Nothing follows.
     Failed(AcquireFailure),
@@ -117,7 +122,8 @@ pub struct RandomNumbers {
     pub jitter: u64,
 }
 
-/// Connects an [`Event::Extend`] with its [`Notice::Extended`]. The holder chooses a new number for each extension.
+/// Connects an [`Event::Extend`] with its [`Notice::Extended`]. The holder chooses a new number for each
+/// extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -169,7 +175,8 @@ pub enum FailureReason {
     },
     /// Fewer than a majority of the nodes voted.
     NoQuorum,
-    /// No majority is possible until an operator changes something, because too many nodes refuse the commands.
+    /// No majority is possible until an operator changes something, because too many nodes refuse the
+    /// commands.
     Refused,
     /// Too few nodes can vote now. There will be enough when the restarted nodes can vote again.
     NotReady {
@@ -221,8 +228,8 @@ pub enum ReleaseOutcome {
     Expired,
     /// The lock had already ended, and another client now holds it.
     TakenOver,
-    /// Too few nodes answered, so it is not known whether a majority had the key. Remaining keys expire after their
-    /// `ttl`.
+    /// Too few nodes answered, so it is not known whether a majority had the key. Remaining keys expire after
+    /// their `ttl`.
     Unknown,
 }
 

@@ -1,14 +1,15 @@
-//! Finds the leader of an election. The holder of the lock stores a *proclamation* next to the lock: its term, and a text
-//! for observers. The term is the fencing token of the lock.
+//! Finds the leader of an election. The holder of the lock stores a *proclamation* next to the lock: its
+//! term, and a text for observers. The term is the fencing token of the lock.
 //!
 //! # Why does the leader store its term?
 //!
-//! Each node remembers the largest fencing token, but observers cannot use it. A node forgets it after an hour, but a
-//! leader may lead for months. And a node that lost the key and got it again may have another token. The proclamation
-//! contains the random value of the lock, so observers can check on each node that it belongs to the current holder.
+//! Each node remembers the largest fencing token, but observers cannot use it. A node forgets it after an
+//! hour, but a leader may lead for months. And a node that lost the key and got it again may have another
+//! token. The proclamation contains the random value of the lock, so observers can check on each node that it
+//! belongs to the current holder.
 //!
-//! A client stores a proclamation only after it has learned that it won. So keys of a failed attempt never look like a
-//! leader, even if a majority has them.
+//! A client stores a proclamation only after it has learned that it won. So keys of a failed attempt never
+//! look like a leader, even if a majority has them.
 
 use std::time::Duration;
 
@@ -31,8 +32,8 @@ pub enum Reading {
         value: Value,
         /// The latest proclamation of this holder.
         proclaimed: Proclamation,
-        /// The time until fewer than a majority of the nodes have the key, if it is not extended. `None` if the keys have
-        /// no expiry.
+        /// The time until fewer than a majority of the nodes have the key, if it is not extended. `None` if
+        /// the keys have no expiry.
         ends_in: Option<Duration>,
     },
 }
@@ -95,9 +96,9 @@ mod tests {
         Value::new(LeaseId(letter as u128), &Signature::new("host", None))
     }
 
-    /// One word per node. A letter is the value of a key that expires after as many seconds as the node's position. A digit
-    /// after it is the revision of the proclamation. `-`: free, `?`: timed out, `.`: no answer yet. `~` before a word: the
-    /// node cannot vote yet.
+    /// One word per node. A letter is the value of a key that expires after as many seconds as the node's
+    /// position. A digit after it is the revision of the proclamation. `-`: free, `?`: timed out, `.`: no
+    /// answer yet. `~` before a word: the node cannot vote yet.
     fn reading(nodes: &str) -> String {
         let words: Vec<&str> = nodes.split(' ').collect();
         let quorum = Quorum::of(words.len());

@@ -1,5 +1,6 @@
-//! The lock protocol, without I/O. Events, the current time and random numbers go in, actions come out. Nothing here waits,
-//! sends, reads a clock or logs. So tests can record and replay each run, and try every order of events in small cases.
+//! The lock protocol, without I/O. Events, the current time and random numbers go in, actions come out.
+//! Nothing here waits, sends, reads a clock or logs. So tests can record and replay each run, and try every
+//! order of events in small cases.
 //!
 //! # Reading order
 //!
@@ -18,28 +19,31 @@
 //!
 //! * **A1, clocks.** While a key lives, the clocks of its node and of the client drift apart by at most
 //!   [`Drift`](time::Drift). A clock that *jumps* breaks this assumption.
-//! * **A2, data.** A node keeps a key until it expires or its holder releases it. A node that has lost its data breaks this
-//!   assumption. So [`restart_check`] ignores its votes until the lost keys would have expired.
+//! * **A2, data.** A node keeps a key until it expires or its holder releases it. A node that has lost its
+//!   data breaks this assumption. So [`restart_check`] ignores its votes until the lost keys would have
+//!   expired.
 //! * **A3, unique values.** Each attempt has its own random [`LeaseId`](wire::LeaseId).
-//! * **A4, same rules.** All clients of a namespace use this protocol. Any two lists of nodes differ by at most one added
-//!   node, and no client's `ttl` exceeds another client's `max_ttl`.
+//! * **A4, same rules.** All clients of a namespace use this protocol. Any two lists of nodes differ by at
+//!   most one added node, and no client's `ttl` exceeds another client's `max_ttl`.
 //!
-//! The network may delay, lose and reorder messages of different connections. Messages of one connection stay in order.
-//! Clients may pause at any point.
+//! The network may delay, lose and reorder messages of different connections. Messages of one connection stay
+//! in order. Clients may pause at any point.
 //!
 //! # Why do two clients never hold the same lock?
 //!
 //! A client holds the lock from the time at which it has the votes of a majority until `valid_until`.
 //!
-//! 1. Each key of this majority was set after `asked_at`, which the client read before it sent the first command. [`time`]
-//!    computes `valid_until` from this time. By A1 and A2, the key exists at least until then.
-//! 2. A second client also needs a majority. By A4, any two majorities have a node in common: a majority of N nodes and one
-//!    of N + 1 nodes have N + 2 votes together.
-//! 3. On this node, the key of the first client still exists. By A3, it does not have the value of the second client.
+//! 1. Each key of this majority was set after `asked_at`, which the client read before it sent the first
+//!    command. [`time`] computes `valid_until` from this time. By A1 and A2, the key exists at least until
+//!    then.
+//! 2. A second client also needs a majority. By A4, any two majorities have a node in common: a majority of N
+//!    nodes and one of N + 1 nodes have N + 2 votes together.
+//! 3. On this node, the key of the first client still exists. By A3, it does not have the value of the second
+//!    client.
 //! 4. So this node denies the second client the lock, for as long as the first one holds it.
 //!
-//! The same is true for an [extension](claim::held). It needs a majority of nodes on which the key has always existed, and
-//! their answers must arrive before the lease ends.
+//! The same is true for an [extension](claim::held). It needs a majority of nodes on which the key has always
+//! existed, and their answers must arrive before the lease ends.
 
 pub mod claim;
 pub mod event;

@@ -1,9 +1,10 @@
-//! Counts votes. The majority is computed from the *configured* nodes, and a vote is decided as soon as missing answers
-//! cannot change it.
+//! Counts votes. The majority is computed from the *configured* nodes, and a vote is decided as soon as
+//! missing answers cannot change it.
 
 /// The number of configured nodes, and the majority that follows from it.
 ///
-/// The number of reachable nodes is never used. Otherwise, two clients on two sides of a network partition could both win.
+/// The number of reachable nodes is never used. Otherwise, two clients on two sides of a network partition
+/// could both win.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Quorum {
     nodes: usize,

@@ -1,4 +1,5 @@
-//! The readers of a reader-writer lock. **A writer holds the ordinary lock, and all readers together look like one ordinary holder.**
+//! The readers of a reader-writer lock. **A writer holds the ordinary lock, and all readers together look
+//! like one ordinary holder.**
 //!
 //! | key | content |
 //! |---|---|
@@ -6,28 +7,31 @@
 //! | `NAMESPACE#readers:NAME` | the value of each reader, and its end on the node's clock |
 //! | `NAMESPACE:rwlock:NAME` | the *gate*: an ordinary lock that only decides the order. See `client/kinds/rwlock.rs` |
 //!
-//! A reader is an ordinary claim with a [shared key](super::wire::Usage::Shared). Only the nodes treat it differently:
+//! A reader is an ordinary claim with a [shared key](super::wire::Usage::Shared). Only the nodes treat it
+//! differently:
 //!
 //! 1. If the lock key has another value than [`READERS`], the reader changes nothing.
 //! 2. A *new* reader is also denied while a writer has the gate, or the lock has a wait list, unless it is
 //!    [admitted](super::wire::Usage::Admitted).
-//! 3. If the lock key is missing, all former readers are forgotten: a writer may have held the lock since then.
+//! 3. If the lock key is missing, all former readers are forgotten: a writer may have held the lock since
+//!    then.
 //! 4. The end of a reader never moves back.
-//! 5. The release of the last reader deletes the lock key, and notifies a waiter. That one stays in the wait list, so a reader in a
-//!    tight loop does not overtake it.
+//! 5. The release of the last reader deletes the lock key, and notifies a waiter. That one stays in the wait
+//!    list, so a reader in a tight loop does not overtake it.
 //!
 //! # Why do a reader and a writer never hold the lock together?
 //!
-//! Each needs a majority, so they have a node in common. There, the lock key has only one value, and outlives each reader that the node
-//! has confirmed. A reader's `ttl` is at most `max_ttl`, so the [wait after a restart](super::restart_check) covers it. The gate and
-//! rule 2 only affect the order.
+//! Each needs a majority, so they have a node in common. There, the lock key has only one value, and outlives
+//! each reader that the node has confirmed. A reader's `ttl` is at most `max_ttl`, so the
+//! [wait after a restart](super::restart_check) covers it. The gate and rule 2 only affect the order.
 
 use std::collections::BTreeMap;
 
 use super::time::Instant;
 use super::wire::Value;
 
-/// The value of a lock key that readers hold. All versions show it as the holder `readers`. No attempt has this `LeaseId`.
+/// The value of a lock key that readers hold. All versions show it as the holder `readers`. No attempt has
+/// this `LeaseId`.
 pub const READERS: &[u8] = b"00000000000000000000000000000000:readers";
 
 /// The holder in `READERS`.

@@ -69,12 +69,14 @@ impl Report {
         self.quorum.majority()
     }
 
-    /// The number of nodes that can vote, and granted, extended or released the lock, or stored a leader's text.
+    /// The number of nodes that can vote, and granted, extended or released the lock, or stored a leader's
+    /// text.
     pub fn granted(&self) -> usize {
         self.count(|answer| answer.eligible().is_some_and(is_yes))
     }
 
-    /// The number of nodes that can vote, and denied the lock or lacked this client's key. Replies that only show the holder do not count.
+    /// The number of nodes that can vote, and denied the lock or lacked this client's key. Replies that only
+    /// show the holder do not count.
     pub fn denied(&self) -> usize {
         let no = |answer: &Answer| {
             matches!(
@@ -195,8 +197,8 @@ pub(crate) enum Timing {
 }
 
 impl NodeReport {
-    /// Creates the report of a node that has answered, or for which an error is known. `after` is the time since the
-    /// question.
+    /// Creates the report of a node that has answered, or for which an error is known. `after` is the time
+    /// since the question.
     pub(crate) fn new(name: &Arc<str>, asked_at: Instant, answer: &NodeAnswer, after: Duration) -> Self {
         let votes_from = answer.votes_from.filter(|votes_from| *votes_from < Instant::NEVER);
         let ready_in = votes_from.map(|votes_from| votes_from.since(asked_at + after));
@@ -259,7 +261,8 @@ impl NodeReport {
         self.after
     }
 
-    /// The time until the node can vote, counted from its reply, if it cannot vote yet, waiting helps, and the time is known.
+    /// The time until the node can vote, counted from its reply, if it cannot vote yet, waiting helps, and
+    /// the time is known.
     pub fn ready_in(&self) -> Option<Duration> {
         self.ready_in
     }
@@ -281,7 +284,8 @@ impl NodeReport {
         }
     }
 
-    /// Returns what to do if the node did not answer or has refused the command. `all` are the nodes of the client.
+    /// Returns what to do if the node did not answer or has refused the command. `all` are the nodes of the
+    /// client.
     fn remedy(&self, all: &[NodeReport]) -> Option<Cow<'static, str>> {
         let unknown = self.unknown()?;
         match (unknown, self.timing) {

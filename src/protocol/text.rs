@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// Formats text from a server, another client or the caller for errors and logs.
 ///
-/// Returns at most 200 characters. Characters that could break the line, control a terminal, or hide or reorder other text
-/// are escaped.
+/// Returns at most 200 characters. Characters that could break the line, control a terminal, or hide or
+/// reorder other text are escaped.
 pub fn printable(text: &str) -> String {
     const LONGEST: usize = 200;
     let mut shown = String::new();
@@ -32,7 +32,8 @@ pub fn printable(text: &str) -> String {
     shown
 }
 
-/// Formats a name or a value from Redis, which can contain any bytes, like [`printable`]. Bytes that are not UTF-8 are shown as `\xff`.
+/// Formats a name or a value from Redis, which can contain any bytes, like [`printable`]. Bytes that are not
+/// UTF-8 are shown as `\xff`.
 pub fn printable_bytes(bytes: &[u8]) -> String {
     let mut text = String::new();
     // Longer texts are cut by `printable`, so their ends are not needed.

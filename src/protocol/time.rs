@@ -1,8 +1,8 @@
-//! Points in time, the `ttl` of keys, the drift allowance, and how long a lock is valid. Mutual exclusion depends on this
-//! arithmetic.
+//! Points in time, the `ttl` of keys, the drift allowance, and how long a lock is valid. Mutual exclusion
+//! depends on this arithmetic.
 //!
-//! Nothing here reads a clock. Arithmetic uses integers and saturates. It rounds so that a lock ends too early rather than
-//! too late.
+//! Nothing here reads a clock. Arithmetic uses integers and saturates. It rounds so that a lock ends too
+//! early rather than too late.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -54,8 +54,8 @@ fn whole_nanos(span: Duration) -> u64 {
 
 /// How long a key lives, in whole milliseconds as in `SET key value PX ttl`.
 ///
-/// Durations are rounded *down* here, once, for both the node and the client. Otherwise, the client could rely on the key
-/// for a fraction of a millisecond after it has expired.
+/// Durations are rounded *down* here, once, for both the node and the client. Otherwise, the client could
+/// rely on the key for a fraction of a millisecond after it has expired.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ttl(u64);
 
@@ -88,9 +88,9 @@ impl fmt::Debug for Ttl {
 
 /// How far the clocks of a node and a client may drift apart while a key lives.
 ///
-/// The allowance for a `ttl` T is `T * parts_per_million / 10^6 + constant`. The first part is the difference in
-/// speed. The second part exists because servers expire keys in whole milliseconds. `clock_drift` in the Redlock
-/// description has the same two parts.
+/// The allowance for a `ttl` T is `T * parts_per_million / 10^6 + constant`. The first part is the difference
+/// in speed. The second part exists because servers expire keys in whole milliseconds. `clock_drift` in the
+/// Redlock description has the same two parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Drift {
     /// Tolerated difference in speed. 10 000 is one percent.
@@ -112,9 +112,9 @@ impl Drift {
 
 /// How long a client holds a lock after it has won a majority.
 ///
-/// Each key of the majority was set after `asked_at`, which the client read before it sent the first command. The key lives
-/// for `ttl` on the clock of its node, or up to 1 ms less. The drift allowance covers this, too. If the clocks stay within
-/// it, no key expires before
+/// Each key of the majority was set after `asked_at`, which the client read before it sent the first command.
+/// The key lives for `ttl` on the clock of its node, or up to 1 ms less. The drift allowance covers this,
+/// too. If the clocks stay within it, no key expires before
 ///
 /// ```text
 /// valid_until = asked_at + ttl - drift(ttl)
@@ -122,8 +122,9 @@ impl Drift {
 ///
 /// Until then, no other client can get a majority.
 ///
-/// The Redlock description computes the same time as a duration: `MIN_VALIDITY = TTL - (T2 - T1) - CLOCK_DRIFT`, starting
-/// at T2. A point in time cannot underflow, and needs no second reading of the clock.
+/// The Redlock description computes the same time as a duration:
+/// `MIN_VALIDITY = TTL - (T2 - T1) - CLOCK_DRIFT`, starting at T2. A point in time cannot underflow, and
+/// needs no second reading of the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
     valid_until: Instant,
@@ -138,8 +139,8 @@ impl Lease {
         Lease { valid_until: certain_until(asked_at, ttl, drift).min(cap), cap }
     }
 
-    /// Extends the lease after a majority has confirmed it. `asked_at` must be read before the first command of the
-    /// extension is sent. Never shortens the lease.
+    /// Extends the lease after a majority has confirmed it. `asked_at` must be read before the first command
+    /// of the extension is sent. Never shortens the lease.
     ///
     /// # Panics
     ///
@@ -163,7 +164,8 @@ impl Lease {
         now >= self.valid_until
     }
 
-    /// Returns whether the lease already lasts until the end of `hold_at_most`, so that it cannot be extended any more.
+    /// Returns whether the lease already lasts until the end of `hold_at_most`, so that it cannot be extended
+    /// any more.
     pub fn is_capped(&self) -> bool {
         self.valid_until == self.cap
     }
@@ -178,8 +180,8 @@ pub(super) fn certain_until(asked_at: Instant, ttl: Ttl, drift: Drift) -> Instan
     asked_at + ttl.as_duration().saturating_sub(drift.allowance(ttl).max(EARLY_EXPIRY))
 }
 
-/// Returns a random duration between half of `span` and all of it. This spreads the commands of clients that started at
-/// the same time.
+/// Returns a random duration between half of `span` and all of it. This spreads the commands of clients that
+/// started at the same time.
 pub(crate) fn second_half(span: Duration, jitter: u64) -> Duration {
     span / 2 + fraction(span / 2, jitter)
 }

@@ -1,18 +1,22 @@
 //! How a client with several callers shares one lock with other clients. None of this affects safety.
 //!
-//! **Place.** The place of a client in the wait lists counts from the arrival of its first waiting caller, or from its last turn if that is
-//! later. It stays while any caller waits, so callers that give up do not send the client to the back. A lock that is given back was no turn.
+//! **Place.** The place of a client in the wait lists counts from the arrival of its first waiting caller, or
+//! from its last turn if that is later. It stays while any caller waits, so callers that give up do not send
+//! the client to the back. A lock that is given back was no turn.
 //!
-//! **Backlog.** If the callers in a backlog give up at the same age, each is first only for a moment. None of them would get the lock,
-//! and their attempts would keep out other clients. So after `MAX_SHORT_TURNS` such turns, a caller with more time goes first.
+//! **Backlog.** If the callers in a backlog give up at the same age, each is first only for a moment. None of
+//! them would get the lock, and their attempts would keep out other clients. So after `MAX_SHORT_TURNS` such
+//! turns, a caller with more time goes first.
 //!
-//! **Hand-off.** A release hands the lock over to the next local caller, and the nodes notify no other client. If other clients are waiting,
-//! such a series ends after `MAX_HAND_OFFS` hand-offs or after `MAX_SERIES`. Then the nodes notify one of them.
+//! **Hand-off.** A release hands the lock over to the next local caller, and the nodes notify no other
+//! client. If other clients are waiting, such a series ends after `MAX_HAND_OFFS` hand-offs or after
+//! `MAX_SERIES`. Then the nodes notify one of them.
 //!
-//! **Yield.** After a release that has notified a waiter, a client that wants the lock again yields for about one of its own round trips.
-//! That is too short for a waiter that is further from the nodes. So a client that has been busy with the lock for `MAX_BUSY_TIME` yields
-//! for up to `LONG_YIELD`. The release of the other client ends this early. The waiter may be paused, or may have come and gone unseen.
-//! After such a yield in vain, the busy time starts again, which limits the cost.
+//! **Yield.** After a release that has notified a waiter, a client that wants the lock again yields for about
+//! one of its own round trips. That is too short for a waiter that is further from the nodes. So a client
+//! that has been busy with the lock for `MAX_BUSY_TIME` yields for up to `LONG_YIELD`. The release of the
+//! other client ends this early. The waiter may be paused, or may have come and gone unseen. After such a
+//! yield in vain, the busy time starts again, which limits the cost.
 
 use std::time::Duration;
 
@@ -21,7 +25,8 @@ use super::time::Instant;
 /// The maximum number of hand-offs in a row while other clients wait.
 const MAX_HAND_OFFS: u32 = 16;
 
-/// After this time, there are no more hand-offs while other clients wait. Otherwise they would wait for 16 long jobs.
+/// After this time, there are no more hand-offs while other clients wait. Otherwise they would wait for 16
+/// long jobs.
 const MAX_SERIES: Duration = Duration::from_millis(100);
 
 /// A nearby client that was notified usually acquires the lock within this time.
@@ -119,7 +124,8 @@ impl Turns {
         self.asking = Some(Asking { arrival, since: now });
     }
 
-    /// The first caller leaves. Returns a time if it has given up, and the callers that came between it and this time are passed over.
+    /// The first caller leaves. Returns a time if it has given up, and the callers that came between it and
+    /// this time are passed over.
     pub fn leave(&mut self, now: impl FnOnce() -> Instant) -> Option<Instant> {
         let (Asking { arrival, since }, now) = (self.asking.take()?, now());
         let full_turn = FULL_TURN.min(now.since(arrival) / 2);
@@ -127,7 +133,8 @@ impl Turns {
         (self.short_turns >= MAX_SHORT_TURNS).then_some(arrival + full_turn)
     }
 
-    /// Returns whether a release lets the next local caller go first, without a notification to other clients.
+    /// Returns whether a release lets the next local caller go first, without a notification to other
+    /// clients.
     pub fn decide_hand_off(&mut self, has_next_caller: bool, now: Instant) -> bool {
         let Series { began, hand_offs } = self.series.unwrap_or(Series { began: now, hand_offs: 0 });
         let is_within_limits = hand_offs < MAX_HAND_OFFS && now.since(began) < MAX_SERIES;
@@ -155,7 +162,8 @@ impl Turns {
         }
     }
 
-    /// Returns `Some` if the nodes have just notified another client, which goes first: for a round trip, and at least for this time.
+    /// Returns `Some` if the nodes have just notified another client, which goes first: for a round trip, and
+    /// at least for this time.
     pub fn yield_time(&self, now: impl FnOnce() -> Instant) -> Option<Duration> {
         let time = || if self.yields_long(now()) { LONG_YIELD } else { Duration::ZERO };
         (self.others_wait && !self.has_handed_off()).then(time)

@@ -1,7 +1,7 @@
 //! Blocking calls to the operating system: reading files, and resolving host names.
 //!
-//! They do not use the blocking pool of tokio, as `spawn_blocking` and `TcpStream::connect` with a host name do. The application can fill
-//! that pool for minutes, and a client that cannot reconnect loses its locks.
+//! They do not use the blocking pool of tokio, as `spawn_blocking` and `TcpStream::connect` with a host name
+//! do. The application can fill that pool for minutes, and a client that cannot reconnect loses its locks.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -10,8 +10,8 @@ use std::path::Path;
 
 use tokio::sync::{Semaphore, oneshot};
 
-/// A call cannot be cancelled, so each attempt to connect leaves a thread behind while a file system or a resolver hangs. The limit is
-/// that of tokio's pool.
+/// A call cannot be cancelled, so each attempt to connect leaves a thread behind while a file system or a
+/// resolver hangs. The limit is that of tokio's pool.
 static THREADS: Semaphore = Semaphore::const_new(512);
 
 /// Runs a blocking call on a new thread.

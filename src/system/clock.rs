@@ -16,7 +16,8 @@ pub(crate) trait Clock: Send + Sync + RefUnwindSafe + 'static {
     /// The longest sleep for which a tokio timer can be trusted. Afterwards, the clock must be read again.
     fn max_timer_sleep(&self) -> Duration;
 
-    /// The wall clock time at this clock's origin, in microseconds since 1970. Never used for the validity of a lock.
+    /// The wall clock time at this clock's origin, in microseconds since 1970. Never used for the validity of
+    /// a lock.
     fn wall_clock_at_origin(&self) -> u64;
 }
 
@@ -30,8 +31,8 @@ pub(crate) async fn sleep_until(clock: &(impl Clock + ?Sized), moment: Instant) 
         if left.is_zero() {
             return;
         }
-        // After a pause of the process, tokio can poll a task before it fires the overdue timers. `run` must then see the loss of
-        // its lock, and not continue the work.
+        // After a pause of the process, tokio can poll a task before it fires the overdue timers. `run` must
+        // then see the loss of its lock, and not continue the work.
         let mut timer = pin!(tokio::time::sleep(left.min(clock.max_timer_sleep())));
         poll_fn(|context| match timer.as_mut().poll(context) {
             Poll::Pending if clock.now() < moment => Poll::Pending,
@@ -67,12 +68,12 @@ pub(crate) async fn strict_timeout_at<T>(
     }
 }
 
-/// Tokio's timers stop while the machine is suspended, but [`SystemClock`] does not. After a resume, a sleep ends at
-/// most this much too late.
+/// Tokio's timers stop while the machine is suspended, but [`SystemClock`] does not. After a resume, a sleep
+/// ends at most this much too late.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// A clock that continues while the machine is suspended. Otherwise, a laptop that resumes would treat its expired
-/// locks as valid.
+/// A clock that continues while the machine is suspended. Otherwise, a laptop that resumes would treat its
+/// expired locks as valid.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SystemClock;
 
@@ -111,16 +112,16 @@ fn nanos_since_boot() -> u64 {
     u64::try_from(ORIGIN.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The clock of the tokio runtime. If a test pauses or advances time, in-memory nodes and the validity of locks
-/// follow.
+/// The clock of the tokio runtime. If a test pauses or advances time, in-memory nodes and the validity of
+/// locks follow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RuntimeClock {
     origin: tokio::time::Instant,
 }
 
 impl RuntimeClock {
-    /// The time that in-memory nodes report at the origin. Large enough that a node's clock can jump back by decades.
-    /// Constant, so that a test does not depend on the date.
+    /// The time that in-memory nodes report at the origin. Large enough that a node's clock can jump back by
+    /// decades. Constant, so that a test does not depend on the date.
     pub(crate) const BEGIN: Instant = Instant::from_nanos(1 << 62);
 
     /// Creates a clock that starts now.
@@ -232,8 +233,8 @@ mod tests {
         assert!(begun.elapsed() <= Duration::from_secs(1), "noticed after {:?}", begun.elapsed());
     }
 
-    /// `CLOCK_BOOTTIME` includes suspends, and `CLOCK_MONOTONIC` does not. To make them differ without a suspend, the
-    /// test runs itself again in a time namespace in which `CLOCK_BOOTTIME` is one day ahead.
+    /// `CLOCK_BOOTTIME` includes suspends, and `CLOCK_MONOTONIC` does not. To make them differ without a
+    /// suspend, the test runs itself again in a time namespace in which `CLOCK_BOOTTIME` is one day ahead.
     #[cfg(target_os = "linux")]
     #[test]
     #[ignore = "needs time namespaces"]

@@ -32,8 +32,9 @@ pub(crate) fn unique() -> LeaseId {
     LeaseId(uuid::Builder::from_random_bytes(bytes).into_uuid().as_u128())
 }
 
-/// A SplitMix64 generator, for in-memory nodes and simulated faults. A seed gives the same numbers on every machine
-/// and in every version. The numbers are predictable, so they must not be used as a `LeaseId` on real servers.
+/// A SplitMix64 generator, for in-memory nodes and simulated faults. A seed gives the same numbers on every
+/// machine and in every version. The numbers are predictable, so they must not be used as a `LeaseId` on real
+/// servers.
 #[derive(Debug)]
 pub(crate) struct SeededEntropy {
     state: AtomicU64,

@@ -1,4 +1,5 @@
-//! A thread with its own tokio runtime, for blocking clients and for [`own_thread`](crate::RedlockBuilder::own_thread).
+//! A thread with its own tokio runtime, for blocking clients and for
+//! [`own_thread`](crate::RedlockBuilder::own_thread).
 
 use std::future::Future;
 use std::sync::mpsc;
@@ -28,7 +29,8 @@ impl BackgroundThread {
         BackgroundThread { runtime: handle, stop: Some(stop), thread: Some(thread) }
     }
 
-    /// Runs a future on the background thread, and waits for its result. Unlike `block_on`, this also works inside of another runtime.
+    /// Runs a future on the background thread, and waits for its result. Unlike `block_on`, this also works
+    /// inside of another runtime.
     #[cfg(feature = "blocking")]
     pub(crate) fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         let (result, results) = mpsc::sync_channel(1);
@@ -36,8 +38,8 @@ impl BackgroundThread {
         results.recv().expect("the background thread has panicked")
     }
 
-    /// Runs a short future on the background thread, and delays the end of the caller's runtime until it completes. A process does
-    /// not wait for its threads when `main` returns, but it does drop its runtime.
+    /// Runs a short future on the background thread, and delays the end of the caller's runtime until it
+    /// completes. A process does not wait for its threads when `main` returns, but it does drop its runtime.
     ///
     /// If the caller has no runtime, or one that is shutting down, this call itself waits.
     pub(crate) fn finish_before_exit(&self, future: impl Future<Output = ()> + Send + 'static) {

@@ -10,7 +10,8 @@ use crate::protocol::settings::DEFAULT_NAMESPACE;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Key, LeaseId, Signature, Unknown, Value};
 
-/// Describes a lock that another client holds, for a fake that returns [`AcquireError::Held`](crate::AcquireError::Held).
+/// Describes a lock that another client holds, for a fake that returns
+/// [`AcquireError::Held`](crate::AcquireError::Held).
 ///
 /// ```
 /// use redlock_quorum::AcquireError;
@@ -26,7 +27,8 @@ pub fn held_by(holder: &str) -> Held {
     Held::remotely(Some(value), report(&Answer::Denied).about(&Key::of_lock(DEFAULT_NAMESPACE, b"fake")))
 }
 
-/// Creates a report about three nodes that did not answer, for a fake that returns an error with a [`Report`].
+/// Creates a report about three nodes that did not answer, for a fake that returns an error with a
+/// [`Report`].
 ///
 /// ```
 /// use std::time::Duration;

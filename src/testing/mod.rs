@@ -38,9 +38,10 @@ use crate::system::sync::lock;
 
 /// Simulated Redis servers in memory, for tests. They can crash, hang, answer late or lose data.
 ///
-/// Each call of [`redlock`](MemoryNodes::redlock) creates a separate client, as in another process. Keys expire by the clock of the tokio runtime, so
-/// tests with paused time run instantly. Do not pause it if your code uses real sockets: the clock
-/// jumps ahead while it waits for them. Nodes are numbered from 0, and methods panic if a node does not exist.
+/// Each call of [`redlock`](MemoryNodes::redlock) creates a separate client, as in another process. Keys
+/// expire by the clock of the tokio runtime, so tests with paused time run instantly. Do not pause it if your
+/// code uses real sockets: the clock jumps ahead while it waits for them. Nodes are numbered from 0, and
+/// methods panic if a node does not exist.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -59,8 +60,9 @@ use crate::system::sync::lock;
 /// # }
 /// ```
 ///
-/// With `new` and `seeded`, a restarted node can vote for plain locks immediately, without [restart protection](crate::RestartProtection). So two
-/// clients can hold the same lock. To test failures, use [`like_production`](MemoryNodes::like_production).
+/// With `new` and `seeded`, a restarted node can vote for plain locks immediately, without
+/// [restart protection](crate::RestartProtection). So two clients can hold the same lock. To test failures,
+/// use [`like_production`](MemoryNodes::like_production).
 ///
 /// | to simulate | call |
 /// |---|---|
@@ -87,7 +89,8 @@ impl MemoryNodes {
         Self::seeded(count, rand::random())
     }
 
-    /// Creates nodes with a fixed seed, to repeat a test. The random pauses of all clients depend on the seed.
+    /// Creates nodes with a fixed seed, to repeat a test. The random pauses of all clients depend on the
+    /// seed.
     ///
     /// A deterministic test runs the same way each time, with paused time and a current-thread runtime.
     ///
@@ -98,16 +101,20 @@ impl MemoryNodes {
         Self::create(count, seed, false, None)
     }
 
-    /// Creates nodes that keep all [guarantees](crate#guarantees), like servers in production. Use them to test what your code does when nodes fail.
-    /// As with [`seeded`](MemoryNodes::seeded), the same seed repeats a test.
+    /// Creates nodes that keep all [guarantees](crate#guarantees), like servers in production. Use them to
+    /// test what your code does when nodes fail. As with [`seeded`](MemoryNodes::seeded), the same seed
+    /// repeats a test.
     ///
-    /// The nodes have been running for long, so the first plain lock needs no wait. But the first fenced lock or election in a namespace waits
-    /// for `max_ttl` if a node is down: acquire one before you stop a node, or call [`bootstrap`](Redlock::bootstrap). The differences from [`new`](MemoryNodes::new):
+    /// The nodes have been running for long, so the first plain lock needs no wait. But the first fenced lock
+    /// or election in a namespace waits for `max_ttl` if a node is down: acquire one before you stop a node,
+    /// or call [`bootstrap`](Redlock::bootstrap). The differences from [`new`](MemoryNodes::new):
     ///
-    /// * A node that was stopped or restarted may have lost a lock. So it cannot vote for new locks until [`max_ttl`](RedlockBuilder::max_ttl) has
-    ///   passed, unless the client's [restart protection](crate::RestartProtection) allows it. If too few nodes can vote, clients wait or get
-    ///   [`NotReady`](crate::AcquireError::NotReady).
-    /// * A holder needs no renewal to learn that a node has restarted or, unless it is a reader, that its keys were deleted.
+    /// * A node that was stopped or restarted may have lost a lock. So it cannot vote for new locks until
+    ///   [`max_ttl`](RedlockBuilder::max_ttl) has passed, unless the client's
+    ///   [restart protection](crate::RestartProtection) allows it. If too few nodes can vote, clients wait or
+    ///   get [`NotReady`](crate::AcquireError::NotReady).
+    /// * A holder needs no renewal to learn that a node has restarted or, unless it is a reader, that its
+    ///   keys were deleted.
     /// * The observers of an election are notified of changes.
     ///
     /// ```
@@ -154,14 +161,15 @@ impl MemoryNodes {
             .expect("MemoryNodes::redlock needs a tokio runtime and a valid namespace")
     }
 
-    /// Creates a client with other settings. Unless you set a [holder name](RedlockBuilder::holder), the clients are called `client-1`, `client-2`
-    /// and so on. For code without `async`, finish with `connect_blocking`.
+    /// Creates a client with other settings. Unless you set a [holder name](RedlockBuilder::holder), the
+    /// clients are called `client-1`, `client-2` and so on. For code without `async`, finish with
+    /// `connect_blocking`.
     pub fn builder(&self) -> RedlockBuilder {
         RedlockBuilder::with_backend(self.group.clone()).namespace(&*self.namespace)
     }
 
-    /// Returns a handle to the same nodes, with another namespace for [`hold`](MemoryNodes::hold), [`lose`](MemoryNodes::lose),
-    /// [`evict`](MemoryNodes::evict) and new clients.
+    /// Returns a handle to the same nodes, with another namespace for [`hold`](MemoryNodes::hold),
+    /// [`lose`](MemoryNodes::lose), [`evict`](MemoryNodes::evict) and new clients.
     #[must_use = "this returns a new handle, and leaves this one as it is"]
     pub fn namespace(&self, namespace: impl AsRef<str>) -> MemoryNodes {
         MemoryNodes { group: self.group.clone(), namespace: namespace.as_ref().into() }
@@ -174,8 +182,8 @@ impl MemoryNodes {
         self.record(format_args!("node {node} stops"));
     }
 
-    /// Lets a node hang, like a server that runs a long script. It executes all commands later, when it is [started](MemoryNodes::start) again. Its
-    /// keys can expire before that.
+    /// Lets a node hang, like a server that runs a long script. It executes all commands later, when it is
+    /// [started](MemoryNodes::start) again. Its keys can expire before that.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -202,8 +210,9 @@ impl MemoryNodes {
         self.record(format_args!("node {node} drops its replies"));
     }
 
-    /// Ends [`stop`](MemoryNodes::stop), [`stall`](MemoryNodes::stall) and [`drop_replies`](MemoryNodes::drop_replies). The node has kept its data.
-    /// First it executes the waiting commands, and the releases that clients could not deliver.
+    /// Ends [`stop`](MemoryNodes::stop), [`stall`](MemoryNodes::stall) and
+    /// [`drop_replies`](MemoryNodes::drop_replies). The node has kept its data. First it executes the waiting
+    /// commands, and the releases that clients could not deliver.
     #[track_caller]
     pub fn start(&self, node: usize) {
         self.node(node).start();
@@ -242,8 +251,9 @@ impl MemoryNodes {
 
     /// Delays all answers of a node. It still executes commands immediately.
     ///
-    /// By default, an attempt to acquire a lock [waits](RedlockBuilder::node_timeout) up to 2.2 s for a quorum (1.7 s in an election), and then
-    /// 200 ms for the other nodes. A held lock survives a delay of about 5 s.
+    /// By default, an attempt to acquire a lock [waits](RedlockBuilder::node_timeout) up to 2.2 s for a
+    /// quorum (1.7 s in an election), and then 200 ms for the other nodes. A held lock survives a delay of
+    /// about 5 s.
     #[track_caller]
     pub fn delay(&self, node: usize, delay: Duration) {
         self.node(node).delay(delay);
@@ -263,8 +273,8 @@ impl MemoryNodes {
         }
     }
 
-    /// Cuts a client off from some nodes, until you [reconnect](MemoryNodes::reconnect) it. Clones of the client are cut off, too.
-    /// For a blocking client, use `partition_blocking`.
+    /// Cuts a client off from some nodes, until you [reconnect](MemoryNodes::reconnect) it. Clones of the
+    /// client are cut off, too. For a blocking client, use `partition_blocking`.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -289,7 +299,8 @@ impl MemoryNodes {
         self.cut(self.number_of(client), nodes, partition);
     }
 
-    /// Ends all partitions of a client. Commands that were held back arrive now, and so do releases that the client could not deliver.
+    /// Ends all partitions of a client. Commands that were held back arrive now, and so do releases that the
+    /// client could not deliver.
     ///
     /// # Panics
     ///
@@ -326,7 +337,8 @@ impl MemoryNodes {
         self.reconnect(&client.client);
     }
 
-    /// Ends the current faults: starts every node, reconnects every client, and sets delays and clock rates to normal. Lost data stays lost.
+    /// Ends the current faults: starts every node, reconnects every client, and sets delays and clock rates
+    /// to normal. Lost data stays lost.
     pub fn heal(&self) {
         let clients = 0..lock(&self.group.clients).len();
         for node in self.group.nodes.iter() {
@@ -348,8 +360,8 @@ impl MemoryNodes {
         self.record(format_args!("another client locks {key:?} for {ttl:?}"));
     }
 
-    /// Deletes the lock of `resource` on all nodes, like an operator who calls `DEL`. The resource of a permit is `semaphore:NAME:NUMBER`, and
-    /// that of a job is `once:NAME:SLOT`.
+    /// Deletes the lock of `resource` on all nodes, like an operator who calls `DEL`. The resource of a
+    /// permit is `semaphore:NAME:NUMBER`, and that of a job is `once:NAME:SLOT`.
     pub fn lose(&self, resource: impl AsRef<[u8]>) {
         let key = self.key(resource.as_ref());
         for node in self.group.nodes.iter() {
@@ -371,7 +383,8 @@ impl MemoryNodes {
         keys.iter().map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()).collect()
     }
 
-    /// The faults so far, except those of simulated processes: one line each, with the seed. Print it when a test fails.
+    /// The faults so far, except those of simulated processes: one line each, with the seed. Print it when a
+    /// test fails.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]

@@ -24,7 +24,8 @@ pub(crate) fn draw(bound: u64) -> u64 {
     (mixed ^ (mixed >> 31)) % bound
 }
 
-/// Usually returns at once, so that this thread can overtake a paused one. A sleep lets another thread run even on one core.
+/// Usually returns at once, so that this thread can overtake a paused one. A sleep lets another thread run
+/// even on one core.
 pub(crate) fn pause() {
     match draw(64) {
         0..54 => {}

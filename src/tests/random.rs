@@ -1,11 +1,11 @@
-//! Checks properties with random inputs. An input that fails is reduced to a smaller one, and printed with its seed and the
-//! command that repeats it.
+//! Checks properties with random inputs. An input that fails is reduced to a smaller one, and printed with
+//! its seed and the command that repeats it.
 
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngSeed, TestCaseError, TestError, TestRunner};
 
-/// Draws random inputs, and fails at the first one for which `holds` returns an error. `PROPTEST_CASES` sets the number of
-/// inputs, and `REDLOCK_TEST_SEED` the seed.
+/// Draws random inputs, and fails at the first one for which `holds` returns an error. `PROPTEST_CASES` sets
+/// the number of inputs, and `REDLOCK_TEST_SEED` the seed.
 pub(crate) fn check<S: Strategy>(
     cases: u32,
     inputs: &S,

@@ -1,7 +1,8 @@
-//! Stresses claims, local queues and mailboxes on several threads, with random [`pauses`] at each mutex and each reading of the
-//! in-memory clock. Otherwise, these tests use only the public API.
+//! Stresses claims, local queues and mailboxes on several threads, with random [`pauses`] at each mutex and
+//! each reading of the in-memory clock. Otherwise, these tests use only the public API.
 //!
-//! `REDLOCK_TEST_SEED` repeats the choices and pauses of each thread, but not the schedule of the operating system.
+//! `REDLOCK_TEST_SEED` repeats the choices and pauses of each thread, but not the schedule of the operating
+//! system.
 
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -23,7 +24,8 @@ use crate::tests::pauses::{self, draw, pause};
 use crate::tests::random;
 use crate::{AcquireError, AnyLock, Redlock, Renewal, RestartProtection};
 
-/// Repeats `trial` for two seconds, and until it has once returned `true`: it has reached the situation that it is for.
+/// Repeats `trial` for two seconds, and until it has once returned `true`: it has reached the situation that
+/// it is for.
 fn stress(mut trial: impl FnMut() -> bool + Send + 'static) {
     let (seed, duration) = (random::seed(), Duration::from_secs(sized(2, 60)));
     println!("REDLOCK_TEST_SEED={seed}");
@@ -110,8 +112,8 @@ fn guard_dropped_during_answers_is_invalid_and_its_lock_is_free() {
     });
 }
 
-/// Lets a node answer a renewal on one thread, while paused time jumps by `jump` and another thread polls `has_ended`. No result
-/// may change from `true` to `false`. Returns the last results.
+/// Lets a node answer a renewal on one thread, while paused time jumps by `jump` and another thread polls
+/// `has_ended`. No result may change from `true` to `false`. Returns the last results.
 fn renew_at_the_last_moment(
     runtime: &Runtime,
     nodes: &MemoryNodes,

@@ -18,9 +18,10 @@ use crate::system::thread::BackgroundThread;
 
 /// An election with at most one leader at a time. See [`Election`](crate::Election).
 ///
-/// No call can stop synchronous code. So a leader must check [`is_leader`](Leadership::is_leader) before each step. If the lease cannot be
-/// renewed, it has the `lease` minus the `renew_deadline` to finish a step that began with `true`: about 3 s by default.
-/// If its keys are gone, for example after `force_release`, the next leader can start immediately.
+/// No call can stop synchronous code. So a leader must check [`is_leader`](Leadership::is_leader) before each
+/// step. If the lease cannot be renewed, it has the `lease` minus the `renew_deadline` to finish a step that
+/// began with `true`: about 3 s by default. If its keys are gone, for example after `force_release`, the next
+/// leader can start immediately.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -54,12 +55,13 @@ impl Election {
         group(name: impl AsRef<str>),
     }
 
-    /// Waits until this process is elected, runs `lead`, and resigns when `lead` returns. Returns the value of `lead`.
+    /// Waits until this process is elected, runs `lead`, and resigns when `lead` returns. Returns the value
+    /// of `lead`.
     ///
-    /// `lead` must return when the leadership is lost. Its value is then dropped, and it is called again when this process is elected again.
-    /// Unlike the async [`run`](crate::Election::run), this also happens if `lead` has not seen the loss: nothing
-    /// can stop synchronous code, so it may have continued beside the next leader. To lead only once, and always
-    /// get the value, use [`run_to_end`](Election::run_to_end).
+    /// `lead` must return when the leadership is lost. Its value is then dropped, and it is called again when
+    /// this process is elected again. Unlike the async [`run`](crate::Election::run), this also happens if
+    /// `lead` has not seen the loss: nothing can stop synchronous code, so it may have continued beside the
+    /// next leader. To lead only once, and always get the value, use [`run_to_end`](Election::run_to_end).
     ///
     /// # Errors
     ///
@@ -74,18 +76,21 @@ impl Election {
         }
     }
 
-    /// Leads once, if [`try_campaign`](Election::try_campaign) elects this process. Otherwise returns `None`, even if nobody leads.
+    /// Leads once, if [`try_campaign`](Election::try_campaign) elects this process. Otherwise returns `None`,
+    /// even if nobody leads.
     ///
     /// # Errors
     ///
-    /// See [`RunError`]. `Lost` is returned after `lead` has ended, if it has seen the loss, or the lease was no longer valid.
+    /// See [`RunError`]. `Lost` is returned after `lead` has ended, if it has seen the loss, or the lease was
+    /// no longer valid.
     pub fn try_run<T>(&self, lead: impl FnOnce(&Leadership) -> T) -> Result<Option<T>, RunError> {
         let Some(leadership) = self.try_campaign()? else { return Ok(None) };
         let (end, value) = leadership.run(Owner::Run, lead);
         end.check(Some(value))
     }
 
-    /// Waits until this process is elected, runs `lead` once, and resigns. Also returns the value of `lead` if the leadership was lost.
+    /// Waits until this process is elected, runs `lead` once, and resigns. Also returns the value of `lead`
+    /// if the leadership was lost.
     ///
     /// # Errors
     ///
@@ -105,7 +110,8 @@ impl Election {
         Ok(self.elected(self.thread.run(self.election.campaign())?))
     }
 
-    /// Becomes the leader without waiting. Returns `None` if there is a leader, or if the keys of a former one have not expired yet.
+    /// Becomes the leader without waiting. Returns `None` if there is a leader, or if the keys of a former
+    /// one have not expired yet.
     ///
     /// # Errors
     ///
@@ -118,7 +124,8 @@ impl Election {
         Leadership { handle: leadership.handle(), leadership: Some(leadership), thread: self.thread.clone() }
     }
 
-    /// Deletes the lock of a leader that hangs. See [`Election::force_release`](crate::Election::force_release).
+    /// Deletes the lock of a leader that hangs. See
+    /// [`Election::force_release`](crate::Election::force_release).
     ///
     /// # Errors
     ///
@@ -145,15 +152,16 @@ impl Election {
         Ok(Observer { observer: Arc::new(Mutex::new(self.election.observe()?)), thread: self.thread.clone() })
     }
 
-    /// The state of this candidate. Does not ask the nodes. See [`Election::status`](crate::Election::status).
+    /// The state of this candidate. Does not ask the nodes. See
+    /// [`Election::status`](crate::Election::status).
     pub fn status(&self) -> ElectionStatus {
         self.election.status()
     }
 }
 
-/// This process leads until the value is dropped or the leadership is lost. The drop resigns, and waits until a majority of the nodes has
-/// answered, at most for [about 2 s](crate::RedlockBuilder::node_timeout) by default. As with a [`Guard`](crate::blocking::Guard), many drops
-/// delay an exit about as long as one.
+/// This process leads until the value is dropped or the leadership is lost. The drop resigns, and waits until
+/// a majority of the nodes has answered, at most for [about 2 s](crate::RedlockBuilder::node_timeout) by
+/// default. As with a [`Guard`](crate::blocking::Guard), many drops delay an exit about as long as one.
 #[must_use = "bind the leadership to a name, such as `_leadership`: `let _ =` resigns at once"]
 pub struct Leadership {
     /// `None` after the resignation.
@@ -188,13 +196,14 @@ impl Leadership {
         self.handle.remaining()
     }
 
-    /// Returns `true` once [`shutdown`](crate::blocking::Redlock::shutdown) is called. Then finish the work, and return or resign. See
-    /// [`LeaderHandle::shutting_down`].
+    /// Returns `true` once [`shutdown`](crate::blocking::Redlock::shutdown) is called. Then finish the work,
+    /// and return or resign. See [`LeaderHandle::shutting_down`].
     pub fn is_shutting_down(&self) -> bool {
         self.handle.is_shutting_down()
     }
 
-    /// Sleeps for `timeout`, or until a shutdown begins. Returns [`is_shutting_down`](Leadership::is_shutting_down). A loss does not end the sleep.
+    /// Sleeps for `timeout`, or until a shutdown begins. Returns
+    /// [`is_shutting_down`](Leadership::is_shutting_down). A loss does not end the sleep.
     pub fn wait_for_shutdown(&self, timeout: Duration) -> bool {
         let signal = self.handle.shutting_down();
         self.thread.run(async move { tokio::time::timeout(timeout, signal).await.is_ok() })
@@ -214,8 +223,8 @@ impl Leadership {
         self.thread.run(self.handle.proclaim(text.into()))
     }
 
-    /// Resigns, and reports whether the nodes still had its keys. So it can return `Ok` after a [loss](Leadership::is_lost).
-    /// The next candidate can be elected immediately.
+    /// Resigns, and reports whether the nodes still had its keys. So it can return `Ok` after a
+    /// [loss](Leadership::is_lost). The next candidate can be elected immediately.
     ///
     /// # Errors
     ///
@@ -248,10 +257,11 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Waits for the next change, like [`Observer::changed`](crate::Observer::changed). The first change is the current state.
+    /// Waits for the next change, like [`Observer::changed`](crate::Observer::changed). The first change is
+    /// the current state.
     ///
-    /// Returns `None` if it has seen none within `timeout`. The next call asks the nodes again, so use a `timeout` well above one round trip:
-    /// shorter calls may never report a change.
+    /// Returns `None` if it has seen none within `timeout`. The next call asks the nodes again, so use a
+    /// `timeout` well above one round trip: shorter calls may never report a change.
     pub fn changed(&mut self, timeout: Duration) -> Option<LeaderChange> {
         let observer = self.observer.clone();
         self.thread

@@ -28,9 +28,9 @@ pub(crate) trait Runs: Sized {
     }
 }
 
-/// A held lock, released when it is dropped. The drop waits until a majority of the nodes has answered, at most for
-/// [about 2 s](crate::RedlockBuilder::node_timeout) by default. After such a timeout, further drops only send their releases, until a
-/// majority has replied. So many guards delay an exit about as long as one.
+/// A held lock, released when it is dropped. The drop waits until a majority of the nodes has answered, at
+/// most for [about 2 s](crate::RedlockBuilder::node_timeout) by default. After such a timeout, further drops
+/// only send their releases, until a majority has replied. So many guards delay an exit about as long as one.
 #[must_use = "bind the guard to a name, such as `_guard`: `let _ =` releases the lock at once"]
 pub struct Guard {
     /// `None` after the release.
@@ -62,7 +62,8 @@ impl Guard {
         self.held().metadata()
     }
 
-    /// Returns whether the work must stop. Check it before each step: see [`Guard::is_lost`](crate::Guard::is_lost).
+    /// Returns whether the work must stop. Check it before each step: see
+    /// [`Guard::is_lost`](crate::Guard::is_lost).
     pub fn is_lost(&self) -> bool {
         self.held().is_lost()
     }
@@ -72,7 +73,8 @@ impl Guard {
         self.held().loss_cause()
     }
 
-    /// Returns `false` once the lock has expired. That is too late to stop: see [`Guard::is_valid`](crate::Guard::is_valid).
+    /// Returns `false` once the lock has expired. That is too late to stop: see
+    /// [`Guard::is_valid`](crate::Guard::is_valid).
     pub fn is_valid(&self) -> bool {
         self.held().is_valid()
     }
@@ -82,7 +84,8 @@ impl Guard {
         self.held().remaining()
     }
 
-    /// Checks that the lock is valid for at least this time. Call it before a step that must not be interrupted.
+    /// Checks that the lock is valid for at least this time. Call it before a step that must not be
+    /// interrupted.
     ///
     /// # Errors
     ///
@@ -91,21 +94,22 @@ impl Guard {
         self.held().ensure_valid_for(needed)
     }
 
-    /// Returns `true` once [`shutdown`](crate::blocking::Redlock::shutdown) is called. Then finish the work, and drop the guard. See
-    /// [`Guard::shutting_down`](crate::Guard::shutting_down).
+    /// Returns `true` once [`shutdown`](crate::blocking::Redlock::shutdown) is called. Then finish the work,
+    /// and drop the guard. See [`Guard::shutting_down`](crate::Guard::shutting_down).
     pub fn is_shutting_down(&self) -> bool {
         self.held().is_shutting_down()
     }
 
-    /// Sleeps for `timeout`, or until a shutdown begins. Returns [`is_shutting_down`](Guard::is_shutting_down). A loss does not end the sleep.
+    /// Sleeps for `timeout`, or until a shutdown begins. Returns
+    /// [`is_shutting_down`](Guard::is_shutting_down). A loss does not end the sleep.
     pub fn wait_for_shutdown(&self, timeout: Duration) -> bool {
         let signal = self.held().shutting_down();
         self.thread.run(async move { tokio::time::timeout(timeout, signal).await.is_ok() })
     }
 
-    /// Extends the lock to `ttl` from now, within the limits of [`max_ttl`](crate::RedlockBuilder::max_ttl) and
-    /// [`hold_at_most`](crate::Mutex::hold_at_most). You rarely need this, because locks are renewed by default.
-    /// See [`Guard::extend`](crate::Guard::extend).
+    /// Extends the lock to `ttl` from now, within the limits of [`max_ttl`](crate::RedlockBuilder::max_ttl)
+    /// and [`hold_at_most`](crate::Mutex::hold_at_most). You rarely need this, because locks are renewed by
+    /// default. See [`Guard::extend`](crate::Guard::extend).
     ///
     /// # Errors
     ///
@@ -114,7 +118,8 @@ impl Guard {
         self.thread.run(self.held().extend(ttl))
     }
 
-    /// Returns a handle for other threads. When the guard is dropped, the lock is released, even if handles still exist.
+    /// Returns a handle for other threads. When the guard is dropped, the lock is released, even if handles
+    /// still exist.
     pub fn handle(&self) -> LockHandle {
         self.held().handle()
     }

@@ -35,15 +35,15 @@ macro_rules! locks {
 locks! {
     /// A lock on one resource. See [`Mutex`](crate::Mutex).
     Mutex,
-    /// A mutex whose locks come with a fencing token. See [`FencedMutex`](crate::FencedMutex). The work of `run` gets the token from its
-    /// [guard](crate::blocking::FencedGuard::fencing_token).
+    /// A mutex whose locks come with a fencing token. See [`FencedMutex`](crate::FencedMutex). The work of
+    /// `run` gets the token from its [guard](crate::blocking::FencedGuard::fencing_token).
     FencedMutex,
     /// A lock on several resources. See [`MutexAll`](crate::MutexAll).
     MutexAll,
     /// Lets at most N clients work at the same time. See [`Semaphore`](crate::Semaphore).
     Semaphore,
-    /// A [`Mutex`], [`FencedMutex`], [`MutexAll`] or [`Semaphore`], created with `into()`. See [`AnyLock`](crate::AnyLock). The token of a fenced
-    /// lock is `guard.handle().fencing_token()`.
+    /// A [`Mutex`], [`FencedMutex`], [`MutexAll`] or [`Semaphore`], created with `into()`. See
+    /// [`AnyLock`](crate::AnyLock). The token of a fenced lock is `guard.handle().fencing_token()`.
     AnyLock,
 }
 

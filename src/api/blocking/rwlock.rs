@@ -10,7 +10,8 @@ use crate::system::thread::BackgroundThread;
 
 /// Any number of readers, or one writer. See [`RwLock`](crate::RwLock).
 ///
-/// `read`, `write` and `fenced_write` wait for the lock, up to the timeout. For settings, `run` or `try_acquire`, begin with `reader`, `writer` or `fenced_writer`.
+/// `read`, `write` and `fenced_write` wait for the lock, up to the timeout. For settings, `run` or
+/// `try_acquire`, begin with `reader`, `writer` or `fenced_writer`.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -54,7 +55,8 @@ impl RwLock {
         Mutex { lock: self.lock.write(), thread: self.thread.clone() }
     }
 
-    /// The side of the writers, with a fencing token. See [`RwLock::fenced_write`](crate::RwLock::fenced_write).
+    /// The side of the writers, with a fencing token. See
+    /// [`RwLock::fenced_write`](crate::RwLock::fenced_write).
     pub fn fenced_writer(&self) -> FencedMutex {
         FencedMutex { lock: self.lock.fenced_write(), thread: self.thread.clone() }
     }

@@ -28,7 +28,8 @@ pub(crate) enum ElectionState {
 }
 
 impl ElectionState {
-    /// Returns the state of each node, or nothing if no reply shows that the namespace is used for fenced locks. Stores nothing.
+    /// Returns the state of each node, or nothing if no reply shows that the namespace is used for fenced
+    /// locks. Stores nothing.
     pub(crate) async fn of_all(client: &Client, key: &Key) -> Vec<ElectionState> {
         let round = peek_at_markers(client, key).await;
         let has_marker = |answer: &Answer| {

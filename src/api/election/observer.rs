@@ -1,4 +1,5 @@
-//! Observers: they ask the nodes who leads, and report changes. They ask when a node reports a changed key, and poll in between.
+//! Observers: they ask the nodes who leads, and report changes. They ask when a node reports a changed key,
+//! and poll in between.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,13 +19,15 @@ use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, Key, Proclamation, Value};
 use crate::system::clock::{sleep_until, strict_timeout_at};
 
-/// Without a leader, the observer first asks after this pause. Each further pause is twice as long, up to the poll interval.
+/// Without a leader, the observer first asks after this pause. Each further pause is twice as long, up to the
+/// poll interval.
 const SOONEST: Duration = Duration::from_millis(10);
 
 /// Limits the rate of requests, even if a node reports changes all the time.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The leader that an [observer](crate::Election::observe) has found. If the leader has died, the observer can still show it until its lease ends.
+/// The leader that an [observer](crate::Election::observe) has found. If the leader has died, the observer
+/// can still show it until its lease ends.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Leader {
     value: Value,
@@ -58,7 +61,8 @@ impl Leader {
         self.value.metadata()
     }
 
-    /// The text that the leader [published](crate::LeaderHandle::proclaim), not escaped. Empty if there is none.
+    /// The text that the leader [published](crate::LeaderHandle::proclaim), not escaped. Empty if there is
+    /// none.
     pub fn proclaimed(&self) -> &str {
         self.proclaimed.by(&self.value).map_or("", |said| said.text)
     }
@@ -85,7 +89,8 @@ impl fmt::Debug for Leader {
 pub enum LeaderChange {
     /// This candidate leads now, or the leader has published a string, even the same one again.
     Leader(Leader),
-    /// There is no leader whose term the nodes have stored, or too few nodes have answered until the end of the last known lease.
+    /// There is no leader whose term the nodes have stored, or too few nodes have answered until the end of
+    /// the last known lease.
     NoLeader,
 }
 
@@ -127,13 +132,15 @@ impl Observer {
         }
     }
 
-    /// Waits for the next change. The first call returns the current state. If too few nodes answer, it waits for about one lease, and then
-    /// returns [`NoLeader`](LeaderChange::NoLeader).
+    /// Waits for the next change. The first call returns the current state. If too few nodes answer, it waits
+    /// for about one lease, and then returns [`NoLeader`](LeaderChange::NoLeader).
     ///
-    /// The nodes report changes, so a new leader is seen within a few round trips. Without `CLIENT TRACKING`, for example with RESP2 or without its
-    /// ACL permissions, it takes up to one [poll interval](crate::Election::poll_interval). A hand-over can show as
-    /// [`NoLeader`](LeaderChange::NoLeader) for a moment. A term can be missed if it is very short, or begins and ends between two calls. While no
-    /// majority of the nodes answers, the last leader is assumed to lead until its lease ends.
+    /// The nodes report changes, so a new leader is seen within a few round trips. Without `CLIENT TRACKING`,
+    /// for example with RESP2 or without its ACL permissions, it takes up to one
+    /// [poll interval](crate::Election::poll_interval). A hand-over can show as
+    /// [`NoLeader`](LeaderChange::NoLeader) for a moment. A term can be missed if it is very short, or begins
+    /// and ends between two calls. While no majority of the nodes answers, the last leader is assumed to lead
+    /// until its lease ends.
     ///
     /// # Cancel safety
     ///
@@ -185,7 +192,8 @@ impl Observer {
         self.not_before = clock.now() + MIN_INTERVAL;
     }
 
-    /// While a published text spreads over the nodes, an older one can be read again. Only a newer one is reported.
+    /// While a published text spreads over the nodes, an older one can be read again. Only a newer one is
+    /// reported.
     fn is_news(&self, seen: &Option<Leader>) -> bool {
         match (&self.told, seen) {
             (Some(Some(told)), Some(seen)) if told.value == seen.value => seen.revision() > told.revision(),

@@ -11,10 +11,11 @@ use crate::protocol::time::Instant;
 use crate::system::clock::Clock;
 use crate::system::sync::lock;
 
-/// The state of a candidate, for example for a health endpoint. Returned by [`Election::status`](crate::Election::status).
+/// The state of a candidate, for example for a health endpoint. Returned by
+/// [`Election::status`](crate::Election::status).
 ///
-/// `{}` prints one line. With the feature `serde`, it is serialized as a map with `election`, `candidate`, `role`, `term`, `since_ms`, `remaining_ms`
-/// and `last_error`.
+/// `{}` prints one line. With the feature `serde`, it is serialized as a map with `election`, `candidate`,
+/// `role`, `term`, `since_ms`, `remaining_ms` and `last_error`.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -92,8 +93,8 @@ impl ElectionStatus {
         self.role == Role::Leader
     }
 
-    /// How long the candidate has been in this role. For [`Role::Lost`], the time since its election. For [`Role::Candidate`],
-    /// overlapping campaigns of clones count as one, including a leadership in between.
+    /// How long the candidate has been in this role. For [`Role::Lost`], the time since its election. For
+    /// [`Role::Candidate`], overlapping campaigns of clones count as one, including a leadership in between.
     pub fn since(&self) -> Duration {
         self.since
     }
@@ -103,13 +104,14 @@ impl ElectionStatus {
         self.term
     }
 
-    /// The time until the leadership is lost, if it is not renewed. If it gets short, renewals fail or are late, or `hold_at_most` ends.
+    /// The time until the leadership is lost, if it is not renewed. If it gets short, renewals fail or are
+    /// late, or `hold_at_most` ends.
     pub fn remaining(&self) -> Duration {
         self.remaining
     }
 
-    /// Why the last attempt of a campaign failed, unless that ended the campaign. An attempt takes up to about 10 s. `None` if it found another
-    /// leader.
+    /// Why the last attempt of a campaign failed, unless that ended the campaign. An attempt takes up to
+    /// about 10 s. `None` if it found another leader.
     pub fn last_error(&self) -> Option<&str> {
         self.last_error.as_deref()
     }
@@ -156,7 +158,8 @@ impl serde::Serialize for ElectionStatus {
     }
 }
 
-/// The state of the candidate, shared by an [`Election`](super::Election) and its clones. Several of them can campaign at once.
+/// The state of the candidate, shared by an [`Election`](super::Election) and its clones. Several of them can
+/// campaign at once.
 pub(super) struct CandidateState {
     /// When the candidate began to campaign, or became idle.
     since: Instant,

@@ -12,11 +12,11 @@ use crate::api::lock::set::MutexAll;
 use crate::client::request::LockRequest;
 use crate::error::{AcquireError, InspectError};
 
-/// A [`Mutex`], [`FencedMutex`], [`MutexAll`] or [`Semaphore`], with all their settings and calls. Use it to write one function for any kind of
-/// lock, or to choose the kind at run time. Created with `into()`.
+/// A [`Mutex`], [`FencedMutex`], [`MutexAll`] or [`Semaphore`], with all their settings and calls. Use it to
+/// write one function for any kind of lock, or to choose the kind at run time. Created with `into()`.
 ///
-/// The token of a fenced lock is [`LockHandle::fencing_token`](crate::LockHandle::fencing_token). [`inspect`](AnyLock::inspect) returns a state
-/// for each resource or permit.
+/// The token of a fenced lock is [`LockHandle::fencing_token`](crate::LockHandle::fencing_token).
+/// [`inspect`](AnyLock::inspect) returns a state for each resource or permit.
 ///
 /// ```
 /// use redlock_quorum::{AnyLock, RunError};

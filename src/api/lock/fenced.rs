@@ -1,4 +1,5 @@
-//! Locks with fencing tokens: numbers that increase with each acquisition, so that a store can reject a former holder.
+//! Locks with fencing tokens: numbers that increase with each acquisition, so that a store can reject a
+//! former holder.
 
 use std::fmt;
 use std::future::Future;
@@ -13,25 +14,29 @@ use crate::client::request::LockRequest;
 use crate::error::{AcquireError, InspectError, ReleaseError};
 use crate::protocol::fencing::token::FencingToken;
 
-/// A [`Mutex`] that returns a [`FencingToken`] with each lock. Your store remembers the largest token and rejects smaller ones. This protects
-/// your data even if a holder was paused for longer than its ttl.
+/// A [`Mutex`] that returns a [`FencingToken`] with each lock. Your store remembers the largest token and
+/// rejects smaller ones. This protects your data even if a holder was paused for longer than its ttl.
 ///
 /// Acquiring normally takes one round trip, and sometimes two. The rules are stricter than for a plain mutex:
 ///
-/// * After a restart, `FLUSHALL` or a failover, a node cannot vote for new locks until at least [`max_ttl`](crate::RedlockBuilder::max_ttl) after a client of
-///   fenced locks or elections has noticed it, or until you call [`bootstrap`](crate::Redlock::bootstrap). But by default, if all nodes have lost the
-///   namespace, a client that has not yet used fenced locks or elections in it treats it as new. A [strict](crate::RestartProtection::Strict) client
-///   does not.
-/// * The first fenced lock in a namespace waits until all nodes can vote for plain locks, or else for `max_ttl`.
-/// * All clients of a namespace must use the same node addresses in the same order, and the same `max_ttl`. The nodes refuse other clients:
-///   [`AcquireError::Refused`]. A single server may have several direct addresses.
+/// * After a restart, `FLUSHALL` or a failover, a node cannot vote for new locks until at least
+///   [`max_ttl`](crate::RedlockBuilder::max_ttl) after a client of fenced locks or elections has noticed it,
+///   or until you call [`bootstrap`](crate::Redlock::bootstrap). But by default, if all nodes have lost the
+///   namespace, a client that has not yet used fenced locks or elections in it treats it as new. A
+///   [strict](crate::RestartProtection::Strict) client does not.
+/// * The first fenced lock in a namespace waits until all nodes can vote for plain locks, or else for
+///   `max_ttl`.
+/// * All clients of a namespace must use the same node addresses in the same order, and the same `max_ttl`.
+///   The nodes refuse other clients: [`AcquireError::Refused`]. A single server may have several direct
+///   addresses.
 /// * The Redis user needs the ACL permissions for `INFO`, `TIME`, `HMGET`, `HSET` and `HDEL`.
 ///
-/// The nodes do not detect `DEL`, eviction, a clock that steps forward during their wait, a proxy that switches
-/// to a replica, or a snapshot that is restored into a running server.
+/// The nodes do not detect `DEL`, eviction, a clock that steps forward during their wait, a proxy that
+/// switches to a replica, or a snapshot that is restored into a running server.
 ///
-/// A plain and a fenced mutex on the same resource exclude each other. After [`force_release`](FencedMutex::force_release), the next fenced holder
-/// gets a larger token, so your store can reject the former one.
+/// A plain and a fenced mutex on the same resource exclude each other. After
+/// [`force_release`](FencedMutex::force_release), the next fenced holder gets a larger token, so your store
+/// can reject the former one.
 ///
 /// The work of [`run`](FencedMutex::run) gets the token as its second argument.
 ///
@@ -129,10 +134,12 @@ impl FencedGuard {
         FencedGuard { token: guard.handle().token(), guard }
     }
 
-    /// A number larger than the token of every earlier lock on this resource. It stays the same while the lock is held.
+    /// A number larger than the token of every earlier lock on this resource. It stays the same while the
+    /// lock is held.
     ///
-    /// Pass it to your store with each read and write. If too few nodes certainly know the largest token, new ones
-    /// [follow the clocks](crate::FencingAfterDataLoss). They can only go back if a node has lost data, and a clock is wrong.
+    /// Pass it to your store with each read and write. If too few nodes certainly know the largest token, new
+    /// ones [follow the clocks](crate::FencingAfterDataLoss). They can only go back if a node has lost data,
+    /// and a clock is wrong.
     #[doc(alias = "token")]
     pub fn fencing_token(&self) -> FencingToken {
         self.token

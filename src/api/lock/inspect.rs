@@ -47,8 +47,8 @@ impl Question {
     }
 }
 
-/// The state of a lock. [`inspect`](crate::Mutex::inspect) returns the state at that moment, [`force_release`](crate::Mutex::force_release) the state
-/// before the release.
+/// The state of a lock. [`inspect`](crate::Mutex::inspect) returns the state at that moment,
+/// [`force_release`](crate::Mutex::force_release) the state before the release.
 ///
 /// `{}` prints one line, `{:#}` adds a line for each node.
 ///
@@ -99,32 +99,35 @@ impl Inspection {
         Inspection { report: self.report.about(key), ..self }
     }
 
-    /// Whether a client holds the lock: a majority of the nodes has the same value. If a node did not reply, refused the command or cannot vote yet,
-    /// the lock can be held although this is `false`.
+    /// Whether a client holds the lock: a majority of the nodes has the same value. If a node did not reply,
+    /// refused the command or cannot vote yet, the lock can be held although this is `false`.
     pub fn by_majority(&self) -> bool {
         self.by_majority
     }
 
-    /// The name of the [holder](crate::RedlockBuilder::holder), not escaped. `None` if the lock is free, or was set by another library. Readers show
-    /// as `readers`.
+    /// The name of the [holder](crate::RedlockBuilder::holder), not escaped. `None` if the lock is free, or
+    /// was set by another library. Readers show as `readers`.
     ///
     /// Without a [majority](Inspection::by_majority), this is any client whose key a node has shown.
     pub fn holder(&self) -> Option<&str> {
         self.value.as_ref().and_then(Value::holder)
     }
 
-    /// The [text](crate::Mutex::metadata) that the holder stored with the lock, not escaped. `None` for readers.
+    /// The [text](crate::Mutex::metadata) that the holder stored with the lock, not escaped. `None` for
+    /// readers.
     pub fn metadata(&self) -> Option<&str> {
         self.value.as_ref().and_then(Value::metadata)
     }
 
-    /// The raw value of the key in Redis, up to its first 1024 bytes. Use it to identify the locks of other libraries.
+    /// The raw value of the key in Redis, up to its first 1024 bytes. Use it to identify the locks of other
+    /// libraries.
     pub fn value(&self) -> Option<&[u8]> {
         self.value.as_ref().map(Value::as_bytes)
     }
 
-    /// The time until the lock expires, if it is not renewed. `None` without a [majority](Inspection::by_majority), or if it never expires.
-    /// This is the life of its keys: [`hold_at_most`](crate::Mutex::hold_at_most) can end the lock earlier.
+    /// The time until the lock expires, if it is not renewed. `None` without a
+    /// [majority](Inspection::by_majority), or if it never expires. This is the life of its keys:
+    /// [`hold_at_most`](crate::Mutex::hold_at_most) can end the lock earlier.
     pub fn expires_in(&self) -> Option<Duration> {
         self.expires_in
     }

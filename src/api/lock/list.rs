@@ -1,7 +1,8 @@
 //! Finds the locks of a namespace: scans the keys of each node, and inspects the names that it finds.
 //!
-//! `SCAN` returns each key that exists from its first page to its last. So if a majority of the nodes has finished, one of them has
-//! shown each lock that stayed on a majority. A node that cannot vote does not count, because it may have lost that key.
+//! `SCAN` returns each key that exists from its first page to its last. So if a majority of the nodes has
+//! finished, one of them has shown each lock that stayed on a majority. A node that cannot vote does not
+//! count, because it may have lost that key.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,8 +63,8 @@ impl ListedLock {
         &self.name
     }
 
-    /// The holder, and whether it was seen on a [majority](Inspection::by_majority). Without a majority, the lock can still be held:
-    /// its other keys may be on nodes that did not reply.
+    /// The holder, and whether it was seen on a [majority](Inspection::by_majority). Without a majority, the
+    /// lock can still be held: its other keys may be on nodes that did not reply.
     pub fn inspection(&self) -> &Inspection {
         &self.inspection
     }
@@ -73,8 +74,9 @@ impl ListedLock {
         self.nodes
     }
 
-    /// The time until the lock expires, if it is not renewed. Without a majority, the time until the last of the holder's keys expires.
-    /// `None` if it never expires. [`hold_at_most`](crate::Mutex::hold_at_most) can end the lock earlier.
+    /// The time until the lock expires, if it is not renewed. Without a majority, the time until the last of
+    /// the holder's keys expires. `None` if it never expires. [`hold_at_most`](crate::Mutex::hold_at_most)
+    /// can end the lock earlier.
     pub fn expires_in(&self) -> Option<Duration> {
         self.expires_in
     }
@@ -173,7 +175,8 @@ impl Search<'_> {
         Ok((names, scanned))
     }
 
-    /// Returns `None` if the lock is free by now. Waits only for the `scanned` nodes: a silent one would delay each batch.
+    /// Returns `None` if the lock is free by now. Waits only for the `scanned` nodes: a silent one would
+    /// delay each batch.
     async fn inspect(&self, name: &[u8], scanned: &[NodeIndex]) -> Result<Option<ListedLock>, InspectError> {
         let Search { context, config, namespace } = self;
         let key = Key::of_lock(namespace, name);

@@ -1,4 +1,5 @@
-//! The kinds of locks, and their guards. The public methods of the kinds are defined once, in `api/verbs.rs` and `api/setters.rs`.
+//! The kinds of locks, and their guards. The public methods of the kinds are defined once, in `api/verbs.rs`
+//! and `api/setters.rs`.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -30,23 +30,23 @@ use crate::error::{AcquireError, InspectError};
 ///
 /// # A lock can be lost
 ///
-/// Unlike a mutex in memory, this one can end while you work: if Redis is unreachable for several seconds, if this
-/// process is paused, or if the keys are deleted. Another client can then get it.
+/// Unlike a mutex in memory, this one can end while you work: if Redis is unreachable for several seconds, if
+/// this process is paused, or if the keys are deleted. Another client can then get it.
 ///
 /// * [`run`](Mutex::run) cancels your work, and returns [`RunError::Lost`](crate::RunError::Lost).
 /// * The guard of [`acquire`](Mutex::acquire) stops nothing. Pass your work to [`Guard::run_until_lost`].
-/// * Neither stops a request in flight. If a late write would do harm, use a [`FencedMutex`](crate::FencedMutex).
+/// * Neither stops a request in flight. If a late write would do harm, use a
+///   [`FencedMutex`](crate::FencedMutex).
 ///
 /// [Before production](crate::guide::production) lists the common mistakes.
 ///
 /// # Futures and settings
 ///
-/// The futures of a mutex do not borrow it. So you can write `redlock.mutex("a").acquire()` in a `select!`, or spawn
-/// it as a task.
+/// The futures of a mutex do not borrow it. So you can write `redlock.mutex("a").acquire()` in a `select!`,
+/// or spawn it as a task.
 ///
-/// All settings are optional. An invalid setting is reported by the next call that needs it, with its name, its value
-/// and the limit.
-/// The compiler warns of a setting that has no effect:
+/// All settings are optional. An invalid setting is reported by the next call that needs it, with its name,
+/// its value and the limit. The compiler warns of a setting that has no effect:
 ///
 /// ```compile_fail
 /// # #![deny(unused_must_use)]

@@ -7,21 +7,24 @@ use crate::api::lock::kind::Kind;
 use crate::api::lock::mutex::Mutex;
 use crate::client::request::Access;
 
-/// A reader-writer lock: any number of readers, or one writer. Created by [`Redlock::rwlock`](crate::Redlock::rwlock).
+/// A reader-writer lock: any number of readers, or one writer. Created by
+/// [`Redlock::rwlock`](crate::Redlock::rwlock).
 ///
-/// [`read`](RwLock::read) and [`write`](RwLock::write) do not acquire it. They return a [`Mutex`] for one side, with all its settings and
-/// calls: await it, or call `run` or `try_acquire`.
+/// [`read`](RwLock::read) and [`write`](RwLock::write) do not acquire it. They return a [`Mutex`] for one
+/// side, with all its settings and calls: await it, or call `run` or `try_acquire`.
 ///
-/// * Readers and writers wait in one queue, so by default, neither side starves: a writer at its head keeps out new readers.
-/// * **Do not nest reads.** The second one can wait behind a writer, which waits for the first. There is no upgrade or downgrade, either.
-/// * A [mutex](crate::Redlock::mutex) with the same name is a writer, also in older versions of this library. It takes turns with the
-///   first waiter of that queue.
-/// * `inspect` shows all readers as one holder, `readers`. `force_release` of either side deletes the lock of all holders. A reader may notice this
-///   only at its next renewal.
+/// * Readers and writers wait in one queue, so by default, neither side starves: a writer at its head keeps
+///   out new readers.
+/// * **Do not nest reads.** The second one can wait behind a writer, which waits for the first. There is no
+///   upgrade or downgrade, either.
+/// * A [mutex](crate::Redlock::mutex) with the same name is a writer, also in older versions of this library.
+///   It takes turns with the first waiter of that queue.
+/// * `inspect` shows all readers as one holder, `readers`. `force_release` of either side deletes the lock of
+///   all holders. A reader may notice this only at its next renewal.
 /// * If the first waiter is paused or dies, it delays the others for up to its ttl. After a timeout,
 ///   [`Held`](crate::Held) can name this waiter instead of the holder.
-/// * New readers wait behind a waiting mutex, and up to 3 s longer if it dies or uses `hold_at_least`. Without
-///   notifications, readers can starve a mutex.
+/// * New readers wait behind a waiting mutex, and up to 3 s longer if it dies or uses `hold_at_least`.
+///   Without notifications, readers can starve a mutex.
 /// * Unlike a mutex, readers need the ACL permissions `+time`, `+zadd`, `+zrem` and `+zrange`.
 ///
 /// ```
@@ -48,20 +51,23 @@ impl RwLock {
         RwLock(mutex)
     }
 
-    /// The side of the readers. No I/O. Acquiring it takes one round trip if no writer holds the lock or waits for it.
+    /// The side of the readers. No I/O. Acquiring it takes one round trip if no writer holds the lock or
+    /// waits for it.
     ///
-    /// Readers have no fencing token, and [`hold_at_least`](Mutex::hold_at_least) is an error. The default [group](Mutex::group) is `read`.
+    /// Readers have no fencing token, and [`hold_at_least`](Mutex::hold_at_least) is an error. The default
+    /// [group](Mutex::group) is `read`.
     pub fn read(&self) -> Mutex {
         self.side(Access::Read, "read")
     }
 
-    /// The side of the writers. No I/O. Acquiring it takes two round trips if nobody holds the lock or waits for it. The default
-    /// [group](Mutex::group) is `write`.
+    /// The side of the writers. No I/O. Acquiring it takes two round trips if nobody holds the lock or waits
+    /// for it. The default [group](Mutex::group) is `write`.
     pub fn write(&self) -> Mutex {
         self.side(Access::Write, "write")
     }
 
-    /// Like [`write`](RwLock::write), with a [fencing token](crate::FencingToken) and the rules of a [`FencedMutex`].
+    /// Like [`write`](RwLock::write), with a [fencing token](crate::FencingToken) and the rules of a
+    /// [`FencedMutex`].
     pub fn fenced_write(&self) -> FencedMutex {
         FencedMutex::new(self.write())
     }

@@ -23,16 +23,20 @@ use crate::protocol::settings::check_resource_count;
 /// Clients with overlapping sets never wait for each other forever, if each of them names all its resources
 /// in one call. So do not wait for a lock while you hold another one.
 ///
-/// While a set waits for one lock, it keeps those that sort before it. So it can delay callers that need only those.
+/// While a set waits for one lock, it keeps those that sort before it. So it can delay callers that need only
+/// those.
 ///
-/// * [`acquire`](MutexAll::acquire) takes one round trip if all resources are free. After an error, the client holds none of the locks.
-/// * [`try_acquire`](MutexAll::try_acquire) takes one round trip for each free resource. If several clients try at the same time, and no other
-///   client holds a lock, one of them normally succeeds.
-/// * If one of the locks is lost, [`run`](MutexAll::run) stops the work, and the other locks stay until their validity ends.
-/// * [`inspect`](MutexAll::inspect) and [`force_release`](MutexAll::force_release) return a state for each resource, sorted by name.
-/// * The timeout applies to the whole set, and other settings to each lock. So [`hold_at_most`](MutexAll::hold_at_most),
-///   [`hold_at_least`](MutexAll::hold_at_least) and a ttl without renewal count from the acquisition of that lock, and include the wait for the later
-///   ones.
+/// * [`acquire`](MutexAll::acquire) takes one round trip if all resources are free. After an error, the
+///   client holds none of the locks.
+/// * [`try_acquire`](MutexAll::try_acquire) takes one round trip for each free resource. If several clients
+///   try at the same time, and no other client holds a lock, one of them normally succeeds.
+/// * If one of the locks is lost, [`run`](MutexAll::run) stops the work, and the other locks stay until their
+///   validity ends.
+/// * [`inspect`](MutexAll::inspect) and [`force_release`](MutexAll::force_release) return a state for each
+///   resource, sorted by name.
+/// * The timeout applies to the whole set, and other settings to each lock. So
+///   [`hold_at_most`](MutexAll::hold_at_most), [`hold_at_least`](MutexAll::hold_at_least) and a ttl without
+///   renewal count from the acquisition of that lock, and include the wait for the later ones.
 ///
 /// A set has no fencing token. To reject late writes of a client that was paused, give each row in your
 /// database a version, and check in each write that the version has not changed since the read.

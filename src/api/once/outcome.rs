@@ -6,14 +6,14 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Once<T> {
-    /// This machine ran the job. If the job returned an `Err`, the slot is not recorded as done, and another machine can run it, except
-    /// with [`at_most_once`](crate::OnceJob::at_most_once).
+    /// This machine ran the job. If the job returned an `Err`, the slot is not recorded as done, and another
+    /// machine can run it, except with [`at_most_once`](crate::OnceJob::at_most_once).
     Ran(T),
     /// This machine did not run the job.
     Skipped(Skipped),
-    /// This machine ran the job successfully, but its lock was lost, or no majority of the nodes recorded the success within the
-    /// [`ttl`](crate::OnceJob::ttl). Another machine may run the slot again. If the job stops at
-    /// [`is_lost`](crate::LockHandle::is_lost), it may be half done.
+    /// This machine ran the job successfully, but its lock was lost, or no majority of the nodes recorded the
+    /// success within the [`ttl`](crate::OnceJob::ttl). Another machine may run the slot again. If the job
+    /// stops at [`is_lost`](crate::LockHandle::is_lost), it may be half done.
     NotRecorded(T),
 }
 
@@ -22,9 +22,9 @@ pub enum Once<T> {
 pub enum Skipped {
     /// The slot is recorded as done.
     Done,
-    /// Another caller has the lock of the job, normally to run it, or has keys on so many nodes that this call got no majority. This call does not
-    /// try again, even if that caller fails or has died. With [`OnceJob::no_overlap`](crate::OnceJob::no_overlap), it can be the run of an earlier
-    /// slot.
+    /// Another caller has the lock of the job, normally to run it, or has keys on so many nodes that this
+    /// call got no majority. This call does not try again, even if that caller fails or has died. With
+    /// [`OnceJob::no_overlap`](crate::OnceJob::no_overlap), it can be the run of an earlier slot.
     Running,
 }
 
@@ -37,7 +37,8 @@ impl fmt::Display for Skipped {
     }
 }
 
-/// The result of a job. Only a successful job is recorded as done, except with [`at_most_once`](crate::OnceJob::at_most_once).
+/// The result of a job. Only a successful job is recorded as done, except with
+/// [`at_most_once`](crate::OnceJob::at_most_once).
 ///
 /// Only the outer `Result` counts: `Ok(Err(..))`, as from a `timeout` around a job that fails, is a success.
 #[diagnostic::on_unimplemented(message = "a job must return `()` or a `Result`, not `{Self}`")]

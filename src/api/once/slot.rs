@@ -7,10 +7,12 @@ use crate::protocol::once::Lifetime;
 use crate::protocol::time::{Instant, Ttl};
 use crate::system::clock::Clock;
 
-/// Schedules usually start at full minutes. Slots change half a minute earlier, so the clocks of two machines can differ by almost 30 s.
+/// Schedules usually start at full minutes. Slots change half a minute earlier, so the clocks of two machines
+/// can differ by almost 30 s.
 const LARGEST_CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);
 
-/// The record of a short period is kept for at least this time, so that a machine with a slow clock still finds it.
+/// The record of a short period is kept for at least this time, so that a machine with a slow clock still
+/// finds it.
 const SHORTEST_RECORD: Duration = Duration::from_secs(600);
 
 /// How long a named slot is recorded by default.
@@ -19,7 +21,8 @@ pub(crate) const RECORD_OF_NAMED_SLOT: Duration = Duration::from_secs(7 * 24 * 3
 /// The minimum for a period, and for `remember`.
 pub(crate) const MIN_TIME: Duration = Duration::from_secs(1);
 
-/// Redis refuses an expiry that overflows its clock. The slot would never be recorded, and the job would run at each call.
+/// Redis refuses an expiry that overflows its clock. The slot would never be recorded, and the job would run
+/// at each call.
 const MAX_TIME: Duration = Duration::from_secs(1_000_000 * 365 * 24 * 3_600);
 
 #[derive(Clone)]
@@ -45,7 +48,8 @@ impl Slot {
                 }
                 None => check_time("every", *period),
             },
-            // The caller forgot to set it, or used an unset variable. All later runs would have the same name, and be skipped.
+            // The caller forgot to set it, or used an unset variable. All later runs would have the same
+            // name, and be skipped.
             Slot::Unset | Slot::Named(_) => {
                 Err(SettingsError::new("slot", "", format_args!("at least 1 byte, unless `every` is set")))
             }
@@ -99,7 +103,8 @@ pub(crate) fn slot_number(since_1970: Duration, period: Duration) -> u128 {
 mod tests {
     use super::*;
 
-    /// Jobs that start at the same full period get the same slot, although the clocks differ. The next period has another slot.
+    /// Jobs that start at the same full period get the same slot, although the clocks differ. The next period
+    /// has another slot.
     #[test]
     fn slot_is_the_same_on_machines_with_different_clocks() {
         for (period, difference) in [(300, 29), (60, 29), (10, 4)] {
@@ -112,7 +117,8 @@ mod tests {
         }
     }
 
-    /// A machine with a fast clock records the slot when the slot starts. A machine with a slow clock asks when it ends.
+    /// A machine with a fast clock records the slot when the slot starts. A machine with a slow clock asks
+    /// when it ends.
     #[test]
     fn record_lives_until_the_slot_is_over_on_all_machines() {
         for period in [1, 10, 60, 300, 86_400].map(Duration::from_secs) {

@@ -34,26 +34,30 @@ impl JobStatus {
         Ok(JobStatus { lock_name, record, lock })
     }
 
-    /// Whether a node has shown a record that the slot is done. [`run`](crate::OnceJob::run) skips the slot if such a node replies
-    /// within one [node timeout](crate::RedlockBuilder::node_timeout) after a majority.
+    /// Whether a node has shown a record that the slot is done. [`run`](crate::OnceJob::run) skips the slot
+    /// if such a node replies within one [node timeout](crate::RedlockBuilder::node_timeout) after a
+    /// majority.
     pub fn is_done(&self) -> bool {
         self.record.is_some()
     }
 
-    /// When the slot was done, by the clock of the machine that ran it. With [`at_most_once`](crate::OnceJob::at_most_once), when it was started.
+    /// When the slot was done, by the clock of the machine that ran it. With
+    /// [`at_most_once`](crate::OnceJob::at_most_once), when it was started.
     ///
-    /// `None` if the slot is not done, or if the machine that ran it used the first released version of this library.
+    /// `None` if the slot is not done, or if the machine that ran it used the first released version of this
+    /// library.
     pub fn done_since(&self) -> Option<SystemTime> {
         UNIX_EPOCH.checked_add(Duration::from_secs(self.record.as_ref()?.since?))
     }
 
-    /// The name of the [client](crate::RedlockBuilder::holder) that ran the job, not escaped. `None` in the same cases as for
-    /// [`done_since`](JobStatus::done_since).
+    /// The name of the [client](crate::RedlockBuilder::holder) that ran the job, not escaped. `None` in the
+    /// same cases as for [`done_since`](JobStatus::done_since).
     pub fn done_by(&self) -> Option<&str> {
         self.record.as_ref()?.by.as_deref()
     }
 
-    /// The name of the [lock](JobStatus::lock), for example `once:backfill:v42`. The commands `redlock status` and `redlock release` take this name.
+    /// The name of the [lock](JobStatus::lock), for example `once:backfill:v42`. The commands
+    /// `redlock status` and `redlock release` take this name.
     pub fn lock_name(&self) -> &str {
         &self.lock_name
     }

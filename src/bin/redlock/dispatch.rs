@@ -34,8 +34,8 @@ pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> 
         }
         Verb::Release { name, escaped, yes } => {
             let name = name.or(escaped).expect("the parser requires one of them");
-            // `release` acquires nothing, and a server that may have lost keys can still show and delete those
-            // that it has. During a wait for its vote, a healthy successor could get the lock.
+            // `release` acquires nothing, and a server that may have lost keys can still show and delete
+            // those that it has. During a wait for its vote, a healthy successor could get the lock.
             let redlock = connection.builder()?.restart_protection(RestartProtection::Off).connect().await?;
             change::release(&redlock, &connection, &name, yes).await
         }

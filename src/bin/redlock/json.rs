@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::messages::{is_visible, print};
 
-/// Like the table, escapes all characters that could control a terminal or hide text. JSON itself requires this only below U+0020.
+/// Like the table, escapes all characters that could control a terminal or hide text. JSON itself requires
+/// this only below U+0020.
 pub(crate) fn print_json(value: &serde_json::Value) {
     let mut text = String::new();
     for character in value.to_string().chars() {

@@ -10,7 +10,8 @@ use std::time::Duration;
 /// A line, and how the writer confirms that it is written.
 type Message = (String, Sender<()>);
 
-/// If nobody reads the standard error, a write can block forever. So another thread writes, and this command can still stop the program in time.
+/// If nobody reads the standard error, a write can block forever. So another thread writes, and this command
+/// can still stop the program in time.
 static WRITER: LazyLock<Sender<Message>> = LazyLock::new(|| {
     let (lines, queue) = channel::<Message>();
     // If the thread does not start, `queue` is dropped, and `warn` writes itself.
@@ -23,7 +24,8 @@ static WRITER: LazyLock<Sender<Message>> = LazyLock::new(|| {
     lines
 });
 
-/// A message is usually written within microseconds. The wait keeps it in order with the output of the program.
+/// A message is usually written within microseconds. The wait keeps it in order with the output of the
+/// program.
 const LONGEST_WRITE: Duration = Duration::from_millis(100);
 
 /// How long the exit waits for the last messages.
@@ -42,7 +44,8 @@ pub(crate) fn warn(message: impl Display) {
     }
 }
 
-/// Waits until all messages are written. Otherwise, the exit would lose them on a busy machine, or with a slow reader.
+/// Waits until all messages are written. Otherwise, the exit would lose them on a busy machine, or with a
+/// slow reader.
 pub(crate) fn flush() {
     let late = LATE.lock().unwrap_or_else(PoisonError::into_inner).take();
     if let Some(is_written) = late {
@@ -58,9 +61,11 @@ pub(crate) fn print(text: impl Display) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Quotes a name so that it can be copied into a shell. Bytes that a terminal cannot show become `$'\xff'`, as in bash.
+/// Quotes a name so that it can be copied into a shell. Bytes that a terminal cannot show become `$'\xff'`,
+/// as in bash.
 ///
-/// No argument can contain a zero byte, and one that begins with `-` is an option. Such a name becomes the option `--escaped`.
+/// No argument can contain a zero byte, and one that begins with `-` is an option. Such a name becomes the
+/// option `--escaped`.
 pub(crate) fn shell_word(name: &[u8]) -> String {
     if name.contains(&0) || name.starts_with(b"-") {
         return format!("--escaped='{}'", hex_escaped(name));

@@ -65,7 +65,8 @@ pub(crate) enum Verb {
     /// Show which locks are held, and by whom
     #[command(after_help = LIST_HELP)]
     List {
-        /// Show only names that begin with this string. It is not a pattern, and does not include the namespace
+        /// Show only names that begin with this string. It is not a pattern, and does not include the
+        /// namespace
         prefix: Option<OsString>,
         /// Show at most N locks
         #[arg(long, value_name = "N", default_value_t = 1_000)]
@@ -77,8 +78,8 @@ pub(crate) enum Verb {
     /// Show the state of the servers, the holder of a lock, or since when a job is done
     #[command(group(ArgGroup::new("lock").args(["name", "escaped"])))]
     Status {
-        /// The name of a lock, a job or a semaphore. Without a name, exits with 1 if too few servers can vote, or if Sentinels
-        /// belong to separate groups
+        /// The name of a lock, a job or a semaphore. Without a name, exits with 1 if too few servers can
+        /// vote, or if Sentinels belong to separate groups
         name: Option<OsString>,
         #[arg(long, value_name = "NAME", value_parser = escaped_name, help = ESCAPED_HELP)]
         escaped: Option<OsString>,
@@ -91,9 +92,11 @@ pub(crate) enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a lock, even if a client holds it: its program is then stopped. A job that is done can then run again
+    /// Delete a lock, even if a client holds it: its program is then stopped. A job that is done can then run
+    /// again
     Release {
-        /// The name of the lock. For a job or a permit, 'redlock status NAME' shows it. Exits with 0 also if there is nothing to delete
+        /// The name of the lock. For a job or a permit, 'redlock status NAME' shows it. Exits with 0 also if
+        /// there is nothing to delete
         #[arg(required_unless_present = "escaped", conflicts_with = "escaped")]
         name: Option<OsString>,
         #[arg(long, value_name = "NAME", value_parser = escaped_name, help = ESCAPED_HELP)]
@@ -102,13 +105,15 @@ pub(crate) enum Verb {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Let servers that lost their data vote at once for fenced locks and elections. Only if no client holds a lock
+    /// Let servers that lost their data vote at once for fenced locks and elections. Only if no client holds
+    /// a lock
     Bootstrap {
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
-    /// Use other servers or another max_ttl for fenced locks and elections. First stop all clients and wait for max_ttl, or follow the steps in docs/operations.md
+    /// Use other servers or another max_ttl for fenced locks and elections. First stop all clients and wait
+    /// for max_ttl, or follow the steps in docs/operations.md
     Reconfigure {
         /// Do not ask for confirmation
         #[arg(short, long)]

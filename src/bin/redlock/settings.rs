@@ -23,10 +23,12 @@ const MAX_FILE: usize = 1024 * 1024;
 
 #[derive(Args)]
 pub(crate) struct ConnectionOptions {
-    /// Read the settings from this file. Default: the variables REDLOCK_* if REDLOCK_NODES is set, otherwise /etc/redlock.toml
+    /// Read the settings from this file. Default: the variables REDLOCK_* if REDLOCK_NODES is set, otherwise
+    /// /etc/redlock.toml
     #[arg(long, value_name = "FILE", global = true)]
     config: Option<PathBuf>,
-    /// How long the lock stays if this machine dies: 10s by default. For more than 10s, first raise max_ttl on all machines
+    /// How long the lock stays if this machine dies: 10s by default. For more than 10s, first raise max_ttl
+    /// on all machines
     #[arg(long, value_name = "TIME", value_parser = duration, global = true)]
     ttl: Option<Duration>,
 }
@@ -107,7 +109,8 @@ fn read_text(file: &Path) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|_| io::Error::other("save it as UTF-8"))
 }
 
-/// Names the line and the setting that the parser does not understand. Does not show the line, because it may contain a password.
+/// Names the line and the setting that the parser does not understand. Does not show the line, because it may
+/// contain a password.
 fn explain(error: &toml::de::Error, text: &str) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
     let line = before.matches('\n').count();

@@ -9,8 +9,8 @@ use redlock_quorum::{InspectError, Inspection, JobStatus, OnceJob, Redlock};
 
 use crate::messages::warn;
 
-/// Schedules with longer periods use the local time. They would be skipped on the day on which the clocks are changed, if their
-/// periods were counted in UTC.
+/// Schedules with longer periods use the local time. They would be skipped on the day on which the clocks are
+/// changed, if their periods were counted in UTC.
 pub(crate) const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
 
 /// Common values of `TZ` for which the fallback to UTC is right.

@@ -50,8 +50,8 @@ pub(crate) fn escaped_name(text: &str) -> Result<OsString, String> {
     Ok(OsString::from_vec(name))
 }
 
-/// Returns whether a shell would have replaced a part of this text, such as `$(date +%F)` or `$VERSION`. systemd and containers start programs without a
-/// shell, and templates use `{{ version }}`.
+/// Returns whether a shell would have replaced a part of this text, such as `$(date +%F)` or `$VERSION`.
+/// systemd and containers start programs without a shell, and templates use `{{ version }}`.
 pub(crate) fn is_unexpanded(text: &str) -> bool {
     let is_variable = |letter: char| letter.is_ascii_alphanumeric() || "_({".contains(letter);
     let mut after_dollars = text.split('$').skip(1);

@@ -46,7 +46,8 @@ pub(crate) async fn explain_new_servers(redlock: &Redlock, verbose: bool) {
     }
 }
 
-/// Asks the servers. If too few can vote yet, says so, waits for them, and asks once more. Without `INFO`, each new client finds them so.
+/// Asks the servers. If too few can vote yet, says so, waits for them, and asks once more. Without `INFO`,
+/// each new client finds them so.
 pub(crate) async fn ask_voters<T>(ask: impl AsyncFn() -> Result<T, InspectError>) -> Result<T, InspectError> {
     let result = ask().await;
     let Err(InspectError::NoQuorum(report)) = &result else { return result };

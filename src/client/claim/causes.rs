@@ -10,7 +10,8 @@ use crate::protocol::time::Instant;
 use crate::system::sync::lock;
 
 impl ActiveClaim {
-    /// Must be called after each event until the lock is acquired, and before the turn passes to the next caller.
+    /// Must be called after each event until the lock is acquired, and before the turn passes to the next
+    /// caller.
     pub(super) fn share_cause(&self, state: &mut State, actions: &[Action], now: Instant) {
         let Some(position) = &state.position else { return };
         let share = |cause| position.with_queue(|queue| queue.shared.set(cause));
@@ -23,7 +24,8 @@ impl ActiveClaim {
             Some(Notice::Failed(failure)) => {
                 let own = self.explain(failure.clone(), now);
                 let cause = if now >= state.claim.gives_up_at() {
-                    // An attempt that the timeout has interrupted shows less than the last complete one, even of an earlier caller.
+                    // An attempt that the timeout has interrupted shows less than the last complete one, even
+                    // of an earlier caller.
                     let is_asked = failure.report.nodes().iter().any(|node| node.after().is_some());
                     let own = || if is_asked { own } else { Cause::no_answer(&self.config, now) };
                     position.with_queue(|queue| queue.shared.cause.clone()).unwrap_or_else(own)

@@ -1,5 +1,5 @@
-//! What follows an update of a claim, after the unlock. A log subscriber and a metrics recorder are user code: they may block, or use
-//! this client. And a delivery locks a claim, maybe this one.
+//! What follows an update of a claim, after the unlock. A log subscriber and a metrics recorder are user
+//! code: they may block, or use this client. And a delivery locks a claim, maybe this one.
 
 use std::sync::atomic::Ordering;
 
@@ -37,7 +37,8 @@ impl ActiveClaim {
         self.held.get().is_some_and(|held| held.end(loss))
     }
 
-    /// Warns once per client if a waiter finds a key that outlives `max_ttl`. Restart protection would end before that lock.
+    /// Warns once per client if a waiter finds a key that outlives `max_ttl`. Restart protection would end
+    /// before that lock.
     pub(super) fn log_long_key(&self, reply: &Answer) {
         let (Answer::Seen(Some(state)) | Answer::OnWaitList(Some(state))) = reply else { return };
         let max_ttl = self.config.max_ttl;

@@ -1,7 +1,7 @@
 //! Keeps the waits of dropped guards from adding up while a quorum hangs.
 //!
-//! A release is *overdue* from the end of a wait for it, until a quorum has replied or no reply can come. Nodes reply in order, so a later
-//! drop would wait in vain, too. A hung minority makes no release overdue.
+//! A release is *overdue* from the end of a wait for it, until a quorum has replied or no reply can come.
+//! Nodes reply in order, so a later drop would wait in vain, too. A hung minority makes no release overdue.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ impl ActiveClaim {
         tokio::select! {
             biased;
             _ = release => {}
-            // The tasks of the nodes run on this thread, and must write the release before the process can end.
+            // The tasks of the nodes run on this thread, and must write the release before the process can
+            // end.
             () = tokio::task::yield_now(), if is_in_vain => {}
         }
     }

@@ -1,4 +1,5 @@
-//! While a lock is held, the nodes report changes of its keys by other clients. So the holder notices a deletion at once.
+//! While a lock is held, the nodes report changes of its keys by other clients. So the holder notices a
+//! deletion at once.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -34,7 +35,8 @@ impl Watching {
         }
     }
 
-    /// Starts and stops watching the keys, depending on the state of the claim. Returns `Some` if it has just started.
+    /// Starts and stops watching the keys, depending on the state of the claim. Returns `Some` if it has just
+    /// started.
     pub(super) fn update(
         &mut self,
         claim: &Claim,

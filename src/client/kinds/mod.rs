@@ -1,4 +1,5 @@
-//! The algorithms of the kinds of locks. A [`Call`](super::call::Call) runs them, ends their waits, and gives back their locks.
+//! The algorithms of the kinds of locks. A [`Call`](super::call::Call) runs them, ends their waits, and gives
+//! back their locks.
 //!
 //! `mutex.rs` acquires one lock. The others, and elections, consist of such locks.
 

@@ -19,8 +19,8 @@ use crate::protocol::time::Instant;
 use crate::protocol::wire::Command;
 use crate::system::clock::sleep_until;
 
-/// Unless the quorum is slow, a claim that is polled has its first result within this number of node timeouts: four to prepare a new
-/// namespace, one for the attempt, and one to find the holder.
+/// Unless the quorum is slow, a claim that is polled has its first result within this number of node
+/// timeouts: four to prepare a new namespace, one for the attempt, and one to find the holder.
 const MAX_TIMEOUTS_TO_FIRST_RESULT: u32 = 6;
 
 pub(crate) async fn acquire(call: Arc<Call>) -> Result<WonLock, AcquireError> {
@@ -48,14 +48,16 @@ pub(crate) async fn take(call: &Call, lock: &CheckedLock) -> Result<WonLock, Acq
             }
         };
         match claim(call, lock, call.deadline, position).await {
-            // The lock has expired before this future was polled. The caller was admitted, so it is not refused now.
+            // The lock has expired before this future was polled. The caller was admitted, so it is not
+            // refused now.
             Err(AcquireError::TooLate(_)) if !call.is_over() => max_waiters = usize::MAX,
             result => return result,
         }
     }
 }
 
-/// Acquires a lock if it is free, and gives up at `end`. If another local caller is asking the nodes, its result is the answer.
+/// Acquires a lock if it is free, and gives up at `end`. If another local caller is asking the nodes, its
+/// result is the answer.
 pub(crate) async fn try_take(call: &Call, lock: &CheckedLock, end: Instant) -> Result<WonLock, AcquireError> {
     loop {
         if let Some(position) = call.request.client.locks.try_enter(&lock.key) {
@@ -67,8 +69,8 @@ pub(crate) async fn try_take(call: &Call, lock: &CheckedLock, end: Instant) -> R
     }
 }
 
-/// Acquires a lock if it is free and, as far as this client knows, no other caller waits for it. After an error, a later
-/// [`take`] finds the reason.
+/// Acquires a lock if it is free and, as far as this client knows, no other caller waits for it. After an
+/// error, a later [`take`] finds the reason.
 pub(super) async fn take_if_free(call: &Call, lock: &CheckedLock) -> Option<WonLock> {
     let position = enter_if_free(call, lock)?;
     claim(call, lock, AcquireDeadline::OnceUntil(call.ends_at()), position).await.ok()
@@ -80,13 +82,15 @@ pub(super) fn enter_if_free(call: &Call, lock: &CheckedLock) -> Option<Position<
     position.with_queue(|queue| queue.turns.yield_time(|| call.now())).is_none().then_some(position)
 }
 
-/// Returns why the local callers of a lock do not get it, or `None` if there are none. Waits for their first result until `end`.
+/// Returns why the local callers of a lock do not get it, or `None` if there are none. Waits for their first
+/// result until `end`.
 pub(super) async fn wait_for_cause(call: &Call, lock: &CheckedLock, end: Instant) -> Option<Cause> {
     let (client, CheckedLock { key, config, .. }) = (&call.request.client, lock);
     let ask_nodes = async {
         let overdue_at = call.now() + config.node_timeout.saturating_mul(MAX_TIMEOUTS_TO_FIRST_RESULT);
         sleep_until(&*client.context.clock, overdue_at).await;
-        // The first caller is not polled, or one after the other gives up early. If the nodes work, they block the lock.
+        // The first caller is not polled, or one after the other gives up early. If the nodes work, they
+        // block the lock.
         let round = client.context.ask_all(config, &Command::Inspect { key: key.clone() }).await;
         match FailureReason::of(&round, config, None) {
             FailureReason::Held { .. } => Cause::LocalHolder,
@@ -124,7 +128,8 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// Asks the nodes until the lock is acquired, or until the deadline. Without a `call`, the claim serves several of them.
+    /// Asks the nodes until the lock is acquired, or until the deadline. Without a `call`, the claim serves
+    /// several of them.
     pub(super) async fn claim(
         self,
         request: &LockRequest,
@@ -135,7 +140,8 @@ impl Turn {
         let LockRequest { client, namespace, group, .. } = request;
         let CheckedLock { key, signature, config, purpose } = lock;
         client.context.wait_for_reconnects(deadline.ends_at()).await;
-        // `shutdown` does not wait for a caller that has entered the queue too late, so this caller must not set keys.
+        // `shutdown` does not wait for a caller that has entered the queue too late, so this caller must not
+        // set keys.
         if client.is_closed() {
             return Err(AcquireError::Closed);
         }
@@ -212,7 +218,8 @@ mod tests {
         let start = tokio::time::Instant::now();
         let waiting = tokio::spawn(async move { theirs.acquire().await });
         all_run().await;
-        // The lock is handed to the next caller of this client, whose future is dropped before it is polled again.
+        // The lock is handed to the next caller of this client, whose future is dropped before it is polled
+        // again.
         guard.release().await.expect("held until now");
         drop(next);
         let theirs = waiting.await.expect("no panic").expect("it is its turn");

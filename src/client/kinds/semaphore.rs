@@ -1,13 +1,16 @@
-//! At most N holders at the same time. Each permit is an ordinary lock, so all guarantees of a lock apply to it.
+//! At most N holders at the same time. Each permit is an ordinary lock, so all guarantees of a lock apply to
+//! it.
 //!
 //! `acquire` takes these steps:
 //!
-//! 1. **Try.** It tries one permit. If this fails, it asks the nodes which permits are free, and tries those. While permits are free, the callers of
-//!    one client do not wait for each other.
-//! 2. **Wait in the local queue.** If all permits are held, only one caller of each client waits at the nodes.
-//! 3. **Wait for all permits at once,** with a claim for each, and keep the first one. The next local caller continues the other claims. So
-//!    a job does not cost N new claims, and permits that become free together are acquired together. The last caller rolls them back.
-//!    The claims poll at the same moments, so the task of a node sends their commands in one call.
+//! 1. **Try.** It tries one permit. If this fails, it asks the nodes which permits are free, and tries those.
+//!    While permits are free, the callers of one client do not wait for each other.
+//! 2. **Wait in the local queue.** If all permits are held, only one caller of each client waits at the
+//!    nodes.
+//! 3. **Wait for all permits at once,** with a claim for each, and keep the first one. The next local caller
+//!    continues the other claims. So a job does not cost N new claims, and permits that become free together
+//!    are acquired together. The last caller rolls them back. The claims poll at the same moments, so the
+//!    task of a node sends their commands in one call.
 
 use std::sync::Arc;
 
@@ -30,8 +33,9 @@ use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command, Key};
 use crate::system::sync::lock;
 
-/// If the nodes show free permits, but another client is faster, the call tries again. In a burst, fewer permits are free each time, so that
-/// ends by itself. After this many tries without such progress, the call treats all permits as held.
+/// If the nodes show free permits, but another client is faster, the call tries again. In a burst, fewer
+/// permits are free each time, so that ends by itself. After this many tries without such progress, the call
+/// treats all permits as held.
 const MAX_TRIES: usize = 8;
 
 #[derive(Clone)]
@@ -60,7 +64,8 @@ impl Permits {
             (&call.request.client.permits, &call.lock.key, call.request.max_waiters);
         call.observe(|| Observed::Permits(self.count));
         call.observe(|| Observed::WaitsFor(key));
-        // A caller that tries a permit needs round trips, and one that finds none to try does not. So it takes its place first.
+        // A caller that tries a permit needs round trips, and one that finds none to try does not. So it
+        // takes its place first.
         let mut waiter = Waiter { call: &call, position: call.join(queues, key), claims: None };
         let mut failure = None;
         if !queues.is_taken(key) {
@@ -129,7 +134,8 @@ impl Permits {
         }
     }
 
-    /// Tries free permits until it has one, or until all are held. Fails with `None` if there was no permit to try.
+    /// Tries free permits until it has one, or until all are held. Fails with `None` if there was no permit
+    /// to try.
     async fn try_permits(&self, call: &Call) -> Result<WonLock, Option<AcquireError>> {
         let LockRequest { client, namespace, .. } = &*call.request;
         let is_try = call.deadline == AcquireDeadline::Once;
@@ -176,8 +182,8 @@ impl Permits {
         join_all(causes).await.into_iter().flatten().collect()
     }
 
-    /// Returns what the local callers of the permits see now, or else what this call has seen `last`. A refusal stays, because its claim
-    /// has ended.
+    /// Returns what the local callers of the permits see now, or else what this call has seen `last`. A
+    /// refusal stays, because its claim has ended.
     fn why(&self, call: &Call, last: Option<&AcquireError>) -> Option<AcquireError> {
         let causes = self.locks(call).filter_map(|permit| call.request.client.locks.cause(&permit.key));
         match last {
@@ -187,8 +193,8 @@ impl Permits {
     }
 }
 
-/// Asks about all these permits at the same time, so each node gets one call. Returns those without a key on a majority, and those whose state
-/// is unknown: an attempt then shows the reason.
+/// Asks about all these permits at the same time, so each node gets one call. Returns those without a key on
+/// a majority, and those whose state is unknown: an attempt then shows the reason.
 async fn find_free(call: &Call, permits: impl Iterator<Item = CheckedLock>) -> Vec<CheckedLock> {
     let context = &call.request.client.context;
     let asked = permits.map(|permit| async move {
@@ -241,8 +247,9 @@ impl PermitClaims {
             == (count, &call.request.group, &call.lock.signature, &call.lock.config)
     }
 
-    /// The place in the wait lists belonged to the former caller. Changing it costs a command for each permit of another client. Without
-    /// that, this client would get all of them before a client that has waited longer than this caller.
+    /// The place in the wait lists belonged to the former caller. Changing it costs a command for each permit
+    /// of another client. Without that, this client would get all of them before a client that has waited
+    /// longer than this caller.
     fn continued(mut self, request: &Arc<LockRequest>, since: Instant) -> Self {
         let waiting: Vec<_> = {
             let waiting = lock(&request.client.claims.waiting);
@@ -280,8 +287,8 @@ fn is_held(error: &AcquireError) -> bool {
     matches!(error, AcquireError::Held(_))
 }
 
-/// Other local callers hold the permits that a try has skipped, or ask for them. "All permits are held" is only true if none of these
-/// callers sees another problem.
+/// Other local callers hold the permits that a try has skipped, or ask for them. "All permits are held" is
+/// only true if none of these callers sees another problem.
 fn why_none_is_free(call: &Call, causes: Vec<Cause>) -> AcquireError {
     most_telling(call, causes).unwrap_or_else(|| AcquireError::Held(Box::new(Held::locally(&call.lock.key))))
 }

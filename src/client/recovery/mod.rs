@@ -1,6 +1,6 @@
-//! Lets nodes vote for the fenced locks and elections of one namespace, if it is new, or if nodes have lost their
-//! data. [`recovery`](crate::protocol::fencing::recovery) makes the decisions, and this file sends the commands.
-//! It also remembers the largest fencing token that this client has seen.
+//! Lets nodes vote for the fenced locks and elections of one namespace, if it is new, or if nodes have lost
+//! their data. [`recovery`](crate::protocol::fencing::recovery) makes the decisions, and this file sends the
+//! commands. It also remembers the largest fencing token that this client has seen.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -101,8 +101,8 @@ impl NodeRecovery {
         self.act(|marker_recovery, _, out| marker_recovery.ask(node, out));
     }
 
-    /// Waits while a new namespace is prepared or nodes are readmitted, so that the first acquire finds nodes that can vote. This takes a
-    /// few round trips, and at most four node timeouts or one slow round.
+    /// Waits while a new namespace is prepared or nodes are readmitted, so that the first acquire finds nodes
+    /// that can vote. This takes a few round trips, and at most four node timeouts or one slow round.
     pub(crate) async fn wait_until_prepared(&self, clock: &dyn Clock, deadline: Instant) {
         let deadline =
             deadline.min(clock.now() + self.config.quorum_timeout.max(self.config.node_timeout * 4));
@@ -121,8 +121,8 @@ impl NodeRecovery {
         (0..self.config.quorum.nodes()).for_each(|node| self.ask(node));
     }
 
-    /// If the node cannot vote yet because of its marker, sets `votes_from` to the time from which it probably can. The node
-    /// itself does not know this time, and says [`Instant::NEVER`].
+    /// If the node cannot vote yet because of its marker, sets `votes_from` to the time from which it
+    /// probably can. The node itself does not know this time, and says [`Instant::NEVER`].
     pub(crate) fn receive_vote(self: &Arc<Self>, node: NodeIndex, answer: NodeAnswer) -> NodeAnswer {
         if let Some(Answer::GrantedWithToken | Answer::GrantedWithoutToken(_) | Answer::DeniedWithToken(_)) =
             answer.eligible()
@@ -155,7 +155,8 @@ impl NodeRecovery {
         }
     }
 
-    /// After its wait, a node must learn the largest token. Returns the remedy if the nodes that answer cannot provide it.
+    /// After its wait, a node must learn the largest token. Returns the remedy if the nodes that answer
+    /// cannot provide it.
     fn why_waiting_does_not_help(&self, report: &Report) -> Option<String> {
         const BOOTSTRAP: &str = "call bootstrap if no client holds a lock";
         let marker_recovery = &lock(&self.state).marker_recovery;
@@ -240,8 +241,8 @@ impl NodeRecovery {
         allowed
     }
 
-    /// Replaces the settings that the nodes store for this namespace (the list of nodes, the quorum and `max_ttl`).
-    /// Requested by an operator.
+    /// Replaces the settings that the nodes store for this namespace (the list of nodes, the quorum and
+    /// `max_ttl`). Requested by an operator.
     pub(crate) async fn reconfigure(self: &Arc<Self>, context: &ClientContext) -> Round {
         let (key, nonce) = (self.key.clone(), Nonce(context.entropy.draw().lease_id.0));
         let overrule =

@@ -12,7 +12,8 @@ use crate::system::clock::Clock;
 /// The number of a client, in the order in which the clients connected.
 pub(crate) type ClientNumber = usize;
 
-/// How a client is cut off from a node: see [`MemoryNodes::partition`](crate::testing::MemoryNodes::partition).
+/// How a client is cut off from a node: see
+/// [`MemoryNodes::partition`](crate::testing::MemoryNodes::partition).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Partition {
@@ -34,8 +35,8 @@ impl Partition {
     }
 }
 
-/// Runs clients in simulated processes. It owns the time, and carries all messages to the clients, because a paused process must not
-/// react to them.
+/// Runs clients in simulated processes. It owns the time, and carries all messages to the clients, because a
+/// paused process must not react to them.
 pub(crate) trait Host: Clock {
     /// The running process creates a client. Returns the partitions of this process.
     fn connects(&self, client: ClientNumber) -> BTreeMap<NodeIndex, Partition>;

@@ -39,7 +39,8 @@ pub(crate) struct MemoryGroup {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) host: Option<Arc<dyn Host>>,
     pub(crate) seed: u64,
-    /// Whether clients notice restarts and changed keys, as with real servers. Otherwise, a restarted node can vote at once.
+    /// Whether clients notice restarts and changed keys, as with real servers. Otherwise, a restarted node
+    /// can vote at once.
     pub(crate) is_like_production: bool,
     /// For locks that a test sets without a client.
     pub(crate) entropy: SeededEntropy,
@@ -124,7 +125,8 @@ impl fmt::Debug for MemoryGroup {
 }
 
 impl Drop for MemoryGroup {
-    /// Clients can outlive the group. Then no fault can be ended any more, so commands must not wait for its end.
+    /// Clients can outlive the group. Then no fault can be ended any more, so commands must not wait for its
+    /// end.
     fn drop(&mut self) {
         self.nodes.iter().for_each(MemoryNode::fail_instead_of_waiting);
     }

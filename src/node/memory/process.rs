@@ -1,7 +1,8 @@
 //! The back end of the address `memory://`: one [`Store`] that all clients of this process share.
 //!
-//! A command is executed when it is submitted, so a release needs no runtime. Its answer goes through a task of the client, like the
-//! reply of a server. So each call yields to other tasks, and no thread runs a claim of another client.
+//! A command is executed when it is submitted, so a release needs no runtime. Its answer goes through a task
+//! of the client, like the reply of a server. So each call yields to other tasks, and no thread runs a claim
+//! of another client.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, Weak};
@@ -63,7 +64,8 @@ impl Backend for ProcessMemory {
 }
 
 struct Shared {
-    /// The wall clock at the origin of [`SystemClock`]. Read only once, so that keys do not expire when the wall clock jumps.
+    /// The wall clock at the origin of [`SystemClock`]. Read only once, so that keys do not expire when the
+    /// wall clock jumps.
     origin: Duration,
     store: Store,
     sweeper: Sweeper,
@@ -102,7 +104,8 @@ impl Shared {
         answer
     }
 
-    /// Wakes the observers of an election that a command has changed. Not with a [`Message`], which would pile up in an idle runtime.
+    /// Wakes the observers of an election that a command has changed. Not with a [`Message`], which would
+    /// pile up in an idle runtime.
     fn wake_observers(&mut self, key: &Key, answer: &Answer) -> Deliveries {
         let is_changed = matches!(answer, Answer::Proclaimed | Answer::Deleted { .. } | Answer::Removed(_));
         if !is_changed || self.store.proclaimed(self.now(), key).is_none() {

@@ -6,8 +6,8 @@ use crate::protocol::time::Instant;
 /// Small stores are not worth more frequent sweeps.
 const MIN_COMMANDS: usize = 1_024;
 
-/// Sweeps a store after as many commands as it had entries. So the cost per command is constant, and the garbage is bounded by
-/// the live data.
+/// Sweeps a store after as many commands as it had entries. So the cost per command is constant, and the
+/// garbage is bounded by the live data.
 pub(super) struct Sweeper {
     commands_left: usize,
 }

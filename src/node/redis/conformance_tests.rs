@@ -1,9 +1,10 @@
-//! Tests that the simulated server, [`Store`], behaves like a real one. Random sequences of commands, manual changes
-//! and pauses run on a real server and on the store, and must give the same answers. Keys must expire in the same
-//! millisecond. All tests that use the store rely on this.
+//! Tests that the simulated server, [`Store`], behaves like a real one. Random sequences of commands, manual
+//! changes and pauses run on a real server and on the store, and must give the same answers. Keys must expire
+//! in the same millisecond. All tests that use the store rely on this.
 //!
-//! The commands use the production code: the task of a node, the scripts by hash or with their text, and the decoder.
-//! A failing sequence is shortened and printed with its seed. `PROPTEST_CASES=100000` runs more sequences.
+//! The commands use the production code: the task of a node, the scripts by hash or with their text, and the
+//! decoder. A failing sequence is shortened and printed with its seed. `PROPTEST_CASES=100000` runs more
+//! sequences.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -74,9 +75,9 @@ fn server_deletes_keys_at_most_a_millisecond_early() {
     });
 }
 
-/// The server uses the clock of the machine. The test reads it before and after each command, and accepts every
-/// answer that the store gives for a time in between. This shows that the simulated clock of the first test does not
-/// change the results.
+/// The server uses the clock of the machine. The test reads it before and after each command, and accepts
+/// every answer that the store gives for a time in between. This shows that the simulated clock of the first
+/// test does not change the results.
 #[test]
 fn server_with_a_running_clock_answers_like_the_store() {
     let runtime = runtime();
@@ -86,8 +87,8 @@ fn server_with_a_running_clock_answers_like_the_store() {
     assert!(played.answers > 0, "every trace was in doubt");
 }
 
-/// One client is on the wait list. A hostile client fills the list nearly or completely. Then another client begins to
-/// wait. This is not part of the random sequences, because such a long list is slow to compare.
+/// One client is on the wait list. A hostile client fills the list nearly or completely. Then another client
+/// begins to wait. This is not part of the random sequences, because such a long list is slow to compare.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 fn server_with_a_full_wait_list_answers_like_the_store() {
@@ -383,7 +384,8 @@ fn writes_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
     })
 }
 
-/// A semaphore looks for a free permit, joins the wait lists, and leaves them. Another client waits for one of the locks.
+/// A semaphore looks for a free permit, joins the wait lists, and leaves them. Another client waits for one
+/// of the locks.
 fn polls_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
     (vec((value(), ttl(), any::<bool>(), 0..4u64), 3), key(), any::<[bool; 2]>()).prop_map(
         |(of_each, awaited, [in_full, stays])| {
@@ -405,7 +407,8 @@ fn polls_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
     )
 }
 
-/// Two free locks of one namespace are proposed at once, to a server that can vote. Random single steps rarely do this.
+/// Two free locks of one namespace are proposed at once, to a server that can vote. Random single steps
+/// rarely do this.
 fn proposals_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
     let of = (our_value(), ttl(), nonce(), fence(), shared_config(), any::<bool>());
     of.prop_map(|(value, ttl, nonce, floor, shared_config, in_full)| {
@@ -424,8 +427,8 @@ fn proposals_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
     })
 }
 
-/// A server becomes able to vote for fenced locks, grants one, and stores a text of its holder. Random single steps
-/// rarely do this.
+/// A server becomes able to vote for fenced locks, grants one, and stores a text of its holder. Random single
+/// steps rarely do this.
 fn marker_recovery() -> impl Strategy<Value = Vec<TraceStep>> {
     let of = (key(), our_value(), ttl(), nonce());
     (of, fence(), shared_config(), any::<bool>()).prop_map(
@@ -612,8 +615,8 @@ enum Time {
 const START: Duration = Duration::from_secs(2_000_000_000);
 
 impl Time {
-    /// Returns `true` if the server and the store sort waiters in the same way. The server sorts them by microseconds,
-    /// but the store knows only milliseconds.
+    /// Returns `true` if the server and the store sort waiters in the same way. The server sorts them by
+    /// microseconds, but the store knows only milliseconds.
     fn keeps_order(&self) -> bool {
         matches!(self, Time::Set(_))
     }
@@ -689,8 +692,8 @@ struct Played {
     traces: usize,
     /// The number of compared answers.
     answers: usize,
-    /// Sequences that were stopped early, because the right answer was unknown: too much time had passed between two
-    /// readings of the clock.
+    /// Sequences that were stopped early, because the right answer was unknown: too much time had passed
+    /// between two readings of the clock.
     given_up: usize,
     seen: BTreeSet<&'static str>,
 }
@@ -756,7 +759,8 @@ impl Played {
     }
 }
 
-/// The stores that agree with all answers of the server so far. They differ in the exact times at which commands ran.
+/// The stores that agree with all answers of the server so far. They differ in the exact times at which
+/// commands ran.
 type Possible = Vec<Store>;
 
 /// If more stores are possible, the test sequence is stopped.
@@ -823,7 +827,8 @@ impl<'a> TestClients<'a> {
         Ok(())
     }
 
-    /// Keeps the stores that give the same answer as the server. Returns `false` if the right answer cannot be known.
+    /// Keeps the stores that give the same answer as the server. Returns `false` if the right answer cannot
+    /// be known.
     async fn compare(
         &self,
         act: &Act,
@@ -844,7 +849,8 @@ impl<'a> TestClients<'a> {
                 } else if !agree.contains(&store) {
                     agree.push(store);
                 }
-                // The sequence ends here anyway. After a late reply, the rest of the search could take minutes.
+                // The sequence ends here anyway. After a late reply, the rest of the search could take
+                // minutes.
                 if agree.len() > MOST_POSSIBLE {
                     break 'stores;
                 }
@@ -968,8 +974,8 @@ impl<'a> TestClients<'a> {
         }
     }
 
-    /// Returns the notifications so far. On one connection, a notification arrives before the answer to any later
-    /// command.
+    /// Returns the notifications so far. On one connection, a notification arrives before the answer to any
+    /// later command.
     async fn messages_so_far(&self) -> Vec<SentNotification> {
         let nothing = Command::Inspect { key: Key::of_lock("", b"nothing") };
         for node in [&self.by_hash, &self.in_full] {
@@ -985,8 +991,8 @@ impl<'a> TestClients<'a> {
     }
 }
 
-/// Returns `true` if the key expires between two readings of the clock. A script may then have seen the key, but not
-/// its remaining time.
+/// Returns `true` if the key expires between two readings of the clock. A script may then have seen the key,
+/// but not its remaining time.
 fn ends_within(possible: &Possible, act: &Act, moments: &RangeInclusive<u64>) -> bool {
     let stands = |store: &Store, moment: u64, key: &Key| store.clone().key_state(at(moment), key).is_some();
     let (first, last) = (*moments.start(), *moments.end());

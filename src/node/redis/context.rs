@@ -58,8 +58,9 @@ impl NodeContext {
         self.all.voters.borrow().votes_from(self.index)
     }
 
-    /// Returns whether to start another attempt or probe beside a slow one, whose connection may be half open.
-    /// Only a holder must find that out soon. A slow login has its own retries, which more attempts would multiply.
+    /// Returns whether to start another attempt or probe beside a slow one, whose connection may be half
+    /// open. Only a holder must find that out soon. A slow login has its own retries, which more attempts
+    /// would multiply.
     pub(super) fn needs_parallel_attempt(&self) -> bool {
         self.notifications.holds_locks() && self.awaits_login.try_lock().is_ok()
     }

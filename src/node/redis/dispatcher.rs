@@ -1,8 +1,9 @@
-//! Takes requests from the mailbox. Sends them and processes the replies, or refuses them without a connection.
+//! Takes requests from the mailbox. Sends them and processes the replies, or refuses them without a
+//! connection.
 //!
-//! It sends all waiting commands in one write, and does not wait for replies before it sends the next ones. The
-//! order of the commands for one lock is kept. Commands that acquire or extend a lock can overtake commands for other locks,
-//! because many commands are sent in batches.
+//! It sends all waiting commands in one write, and does not wait for replies before it sends the next ones.
+//! The order of the commands for one lock is kept. Commands that acquire or extend a lock can overtake
+//! commands for other locks, because many commands are sent in batches.
 //!
 //! A command is only sent again in these cases:
 //!
@@ -34,9 +35,10 @@ use crate::protocol::time::Instant;
 use crate::protocol::wire::Unknown;
 use crate::system::clock::{Clock, SystemClock};
 
-/// The only server of a client would have nothing to do while the client processes all replies. So after each portion of them, the client
-/// first sends the commands that follow. A portion is a quarter of the commands in flight, and at most this number. That gains 20 to 50 % with
-/// 2 to 32 callers. Several servers already work while the client reads from one of them.
+/// The only server of a client would have nothing to do while the client processes all replies. So after each
+/// portion of them, the client first sends the commands that follow. A portion is a quarter of the commands
+/// in flight, and at most this number. That gains 20 to 50 % with 2 to 32 callers. Several servers already
+/// work while the client reads from one of them.
 const MAX_PORTION: usize = 16;
 
 /// Why a connection has ended.
@@ -84,8 +86,8 @@ impl Dispatcher {
         Dispatcher { node, mailbox, state, pipeline: None, session: Session::default(), abandoned: false }
     }
 
-    /// Refuses commands until `what` completes. While releases are pending, the task continues, even if no `RedisNode`
-    /// is left.
+    /// Refuses commands until `what` completes. While releases are pending, the task continues, even if no
+    /// `RedisNode` is left.
     pub(super) async fn refuse_commands_until<T>(
         &mut self,
         what: impl Future<Output = T>,
@@ -107,7 +109,8 @@ impl Dispatcher {
         }
     }
 
-    /// Reports that a request will not be answered. If it is a release, the session stores it, to send it again.
+    /// Reports that a request will not be answered. If it is a release, the session stores it, to send it
+    /// again.
     fn fail(&mut self, request: NodeRequest, unknown: Unknown) {
         if let NodeRequest::Command(request) = request {
             self.fail_command(request, SystemClock.now(), unknown);
@@ -138,8 +141,9 @@ impl Dispatcher {
         let mut pipeline = CommandPipeline::new(link, self.node.clone());
         pipeline.shared_master = shared_master;
         pipeline.repeat_releases(self.session.take_releases(usize::MAX, SystemClock.now()));
-        // The server tracks the keys that this connection has read. After a reconnect, each held lock checks its key anyway.
-        // With a second command for each, a client with very many locks would renew them too late.
+        // The server tracks the keys that this connection has read. After a reconnect, each held lock checks
+        // its key anyway. With a second command for each, a client with very many locks would renew them too
+        // late.
         if pipeline.link.tracks_keys && !is_reconnect {
             let watched = self.node.watched.all().into_iter();
             pipeline
@@ -181,7 +185,8 @@ impl Dispatcher {
         let node = self.node.clone();
         let connected_at = Timer::now();
         let longest_silence = self.node.timeouts.longest_silence();
-        // Moving a timer is expensive. So it is not moved with each reply, but ends early and is then set again.
+        // Moving a timer is expensive. So it is not moved with each reply, but ends early and is then set
+        // again.
         let mut silence_timer = pin!(sleep(longest_silence));
         let mut retry_at = None;
         // Since when the server is silent, and the end of the wait for it.
@@ -192,7 +197,8 @@ impl Dispatcher {
             if self.abandoned && pipeline.sent.is_empty() && self.session.is_done(SystemClock.now()) {
                 return Err(Abandoned);
             }
-            // Releases are only pending here if the server has refused them, for example because it was out of memory.
+            // Releases are only pending here if the server has refused them, for example because it was out
+            // of memory.
             if retry_at.is_none() && self.session.pending_releases() > 0 {
                 retry_at = Some(Timer::now() + self.node.timeouts.node);
             }
@@ -200,10 +206,12 @@ impl Dispatcher {
             node.set_activity(Some(Activity { connected_at, silent_since }));
             suspicion.take_if(|(since, _)| Some(*since) != silent_since);
             tokio::select! {
-                // If this thread was blocked, replies may be waiting. Read them before the timer closes the connection.
+                // If this thread was blocked, replies may be waiting. Read them before the timer closes the
+                // connection.
                 biased;
                 received = pipeline.link.connection.exchange() => {
-                    // The server may have replied before it closed the connection, so process the replies first.
+                    // The server may have replied before it closed the connection, so process the replies
+                    // first.
                     match self.process_replies().await {
                         Ok(()) => {}
                         Err(LOGGED_OUT) => return Ok(Ending::LoggedOut),
@@ -232,8 +240,9 @@ impl Dispatcher {
                 }
                 received = self.mailbox.receive(&mut pipeline.waiting), if !self.abandoned => {
                     self.abandoned = received.is_err();
-                    // One write for the commands of many callers is up to 60 % faster than one write for each. But a yield wakes
-                    // another thread of the runtime, which costs a lone caller of one server a third of its rate.
+                    // One write for the commands of many callers is up to 60 % faster than one write for
+                    // each. But a yield wakes another thread of the runtime, which costs a lone caller of one
+                    // server a third of its rate.
                     if !self.node.is_only_node() || pipeline.expects_more_requests() {
                         let_other_tasks_run().await;
                         self.mailbox.take(&mut pipeline.waiting);
@@ -243,8 +252,8 @@ impl Dispatcher {
         }
     }
 
-    /// Sends the releases on a silent connection, too. If the server still reads it, they arrive after the `SET` commands that
-    /// they undo. Otherwise, a late `SET` would block the lock for a `ttl`.
+    /// Sends the releases on a silent connection, too. If the server still reads it, they arrive after the
+    /// `SET` commands that they undo. Otherwise, a late `SET` would block the lock for a `ttl`.
     fn give_up_connection(&mut self) {
         // Attempts that still wait for this node fail now, so that their roll-backs are among these releases.
         let sent = std::mem::take(&mut self.pipeline.as_mut().expect("the task is connected").sent);
@@ -303,7 +312,8 @@ async fn wait_until(at: Option<Timer>) {
     }
 }
 
-/// Lets other tasks run once. `yield_now` of tokio would also poll timers and sockets, which costs a system call.
+/// Lets other tasks run once. `yield_now` of tokio would also poll timers and sockets, which costs a system
+/// call.
 async fn let_other_tasks_run() {
     let mut have_run = false;
     poll_fn(|context| {

@@ -17,9 +17,11 @@ use super::{codec, info};
 use crate::node::facts::{Facts, Missing, Peer, ServerInfo};
 use crate::protocol::wire::{Key, Refusal, Unknown};
 
-/// Returns the commands that acquire, renew and release a lock, with arguments that change nothing if the key is missing.
+/// Returns the commands that acquire, renew and release a lock, with arguments that change nothing if the key
+/// is missing.
 ///
-/// A server checks the ACL permissions of the user, its memory, its disk and its replicas before it looks for the key.
+/// A server checks the ACL permissions of the user, its memory, its disk and its replicas before it looks for
+/// the key.
 fn lock_tests(unused: &Key) -> [Cmd; 4] {
     let command = |name: &str| redis::cmd(name).arg(unused.as_bytes()).take();
     [

@@ -1,6 +1,7 @@
 //! Parses what a server reports about itself. Restart protection depends on it.
 //!
-//! The client reads these fields once, after each connect. In the sources of Redis 6.2 to 8 and Valkey 8, they mean:
+//! The client reads these fields once, after each connect. In the sources of Redis 6.2 to 8 and Valkey 8,
+//! they mean:
 //!
 //! | field | meaning, when it changes, and when it is missing |
 //! |---|---|
@@ -34,7 +35,8 @@ use crate::node::facts::{Missing, ServerInfo};
 /// The client compares these words. They are never hidden, even if they contain the password.
 const KEYWORDS: [&str; 7] = ["master", "slave", "replica", "standalone", "cluster", "sentinel", "noeviction"];
 
-/// Parses the replies to `INFO`, [`persistence`] and `HELLO`. Each can be an error, or `Nil` if it was not asked.
+/// Parses the replies to `INFO`, [`persistence`] and `HELLO`. Each can be an error, or `Nil` if it was not
+/// asked.
 pub(super) fn parse(info: &Wire, config: &Wire, hello: &Wire, target: &Target) -> ServerInfo {
     let info = redis::from_redis_value_ref::<InfoDict>(info).ok();
     let missing = match &info {
@@ -86,7 +88,8 @@ pub(super) fn for_display(info: ServerInfo, target: &Target) -> ServerInfo {
     }
 }
 
-/// Returns the id of the server process. 0 is none: it is the same for all servers of a service, and after a failover.
+/// Returns the id of the server process. 0 is none: it is the same for all servers of a service, and after a
+/// failover.
 fn run_id(info: &InfoDict) -> Option<String> {
     info.get::<String>("run_id").filter(|id| !id.trim_start_matches('0').is_empty())
 }
@@ -114,8 +117,9 @@ fn started_with_data(info: &InfoDict) -> bool {
     }
 }
 
-/// Returns `true` if the server may have refused commands after its start. A cluster master replies `CLUSTERDOWN` for 2 s. Any server
-/// replies `LOADING` while it reads a file, even if it keeps none of the keys.
+/// Returns `true` if the server may have refused commands after its start. A cluster master replies
+/// `CLUSTERDOWN` for 2 s. Any server replies `LOADING` while it reads a file, even if it keeps none of the
+/// keys.
 fn started_unavailable(info: &InfoDict) -> bool {
     let is_set = |name| info.get::<u64>(name).is_some_and(|number| number > 0);
     ["cluster_enabled", "loading", "rdb_last_load_keys_expired"].into_iter().any(is_set)
@@ -136,8 +140,9 @@ pub(super) fn persistence() -> Cmd {
     question
 }
 
-/// Returns which setting of the server contradicts `appendfsync_always`. Returns `None` if there is none, or if the
-/// server does not report it. A user without the ACL permission for `CONFIG` can still see in `INFO` that there is no log.
+/// Returns which setting of the server contradicts `appendfsync_always`. Returns `None` if there is none, or
+/// if the server does not report it. A user without the ACL permission for `CONFIG` can still see in `INFO`
+/// that there is no log.
 fn contradicting_setting(info: &InfoDict, config: &Wire, target: &Target) -> Option<String> {
     if info.get::<u64>("aof_enabled") == Some(0) {
         return Some("appendonly is no, not yes".to_owned());

@@ -1,5 +1,5 @@
-//! The messages that a server sends by itself: a lock is free ([`Notifications`]), or another client has changed the key of a held
-//! lock ([`Watched`]). The handshake checks whether the Redis user may use them.
+//! The messages that a server sends by itself: a lock is free ([`Notifications`]), or another client has
+//! changed the key of a held lock ([`Watched`]). The handshake checks whether the Redis user may use them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +32,8 @@ const OLD_PROTOCOL: NoNotifications =
 const NO_CHANNEL: NoNotifications = "the Redis user may not subscribe to the channels of the namespace";
 const NO_LISTS: NoNotifications = "the Redis user may not use the wait lists of the namespace";
 
-/// Returns the channel, if this is a Pub/Sub message in the form of RESP2. Kvrocks sends this form in RESP3, too, where it looks like a reply.
+/// Returns the channel, if this is a Pub/Sub message in the form of RESP2. Kvrocks sends this form in RESP3,
+/// too, where it looks like a reply.
 pub(super) fn channel_of_array(reply: &Wire) -> Option<&[u8]> {
     let Wire::Array(parts) = reply else { return None };
     match &parts[..] {
@@ -70,15 +71,16 @@ impl Notifications {
         questions.cmd("PUBLISH").arg(channel).arg("");
     }
 
-    /// Reads the replies to [`ask`](Self::ask). Returns whether the server notifies this client, and whether the
-    /// client may use wait lists.
+    /// Reads the replies to [`ask`](Self::ask). Returns whether the server notifies this client, and whether
+    /// the client may use wait lists.
     pub(super) fn read(
         &self,
         replies: &mut impl Iterator<Item = Wire>,
         has_messages: bool,
     ) -> (Result<(), NoNotifications>, bool) {
         let mut is_allowed = || match replies.next() {
-            // Only a missing ACL permission and an unknown command are permanent errors. A lack of memory, for example, is not.
+            // Only a missing ACL permission and an unknown command are permanent errors. A lack of memory,
+            // for example, is not.
             Some(Wire::ServerError(error)) => {
                 !matches!(Refusal::from_code(error.code()), Refusal::NoPermission(_))
                     && !is_unknown_command(&error)
@@ -106,8 +108,8 @@ impl Notifications {
         &self.waiter.0
     }
 
-    /// Passes a notification to the claim that waits for the lock. If no claim waits, returns the key: the server must
-    /// then notify the next client. Does not block.
+    /// Passes a notification to the claim that waits for the lock. If no claim waits, returns the key: the
+    /// server must then notify the next client. Does not block.
     pub(super) fn process_message(&self, push: &PushInfo) -> Option<Key> {
         let (PushKind::Message, [Wire::BulkString(channel), Wire::BulkString(list)]) =
             (&push.kind, &push.data[..])
@@ -145,7 +147,8 @@ impl Notifications {
         self.node_events.holds_locks()
     }
 
-    /// Reports a new connection. If it is not the first one (`is_again`), the server may have lost keys in between.
+    /// Reports a new connection. If it is not the first one (`is_again`), the server may have lost keys in
+    /// between.
     pub(super) fn connected(&self, is_again: bool) {
         if is_again {
             self.node_events.reconnected();
@@ -154,11 +157,12 @@ impl Notifications {
     }
 }
 
-/// The watched keys of one node. Kept over reconnects. Uses `CLIENT TRACKING`, if the server has it and the Redis user may use
-/// it.
+/// The watched keys of one node. Kept over reconnects. Uses `CLIENT TRACKING`, if the server has it and the
+/// Redis user may use it.
 ///
-/// After a client has read a key, the server reports only the next change. An extension is a change, too, so it reads the
-/// key again after the write. When a watch begins, a separate command reads the key. After a reconnect, the holder's check does.
+/// After a client has read a key, the server reports only the next change. An extension is a change, too, so
+/// it reads the key again after the write. When a watch begins, a separate command reads the key. After a
+/// reconnect, the holder's check does.
 #[derive(Default)]
 pub(super) struct Watched {
     keys: Mutex<BTreeMap<Key, Arc<Watch>>>,
@@ -200,8 +204,9 @@ impl Watched {
         self.is_tracking.load(Ordering::Acquire)
     }
 
-    /// Notifies the holders of the changed keys that a message names. Returns `true` if all keys were deleted. The caller
-    /// must then call [`all_changed`](Self::all_changed), but only once for several messages. Does not block.
+    /// Notifies the holders of the changed keys that a message names. Returns `true` if all keys were
+    /// deleted. The caller must then call [`all_changed`](Self::all_changed), but only once for several
+    /// messages. Does not block.
     pub(super) fn process_message(&self, push: &PushInfo) -> bool {
         if push.kind != PushKind::Invalidate {
             return false;

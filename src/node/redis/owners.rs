@@ -6,8 +6,8 @@ use tokio::sync::watch;
 
 use super::address::target::Target;
 
-/// The node that counts for each connected server, by its `Link::server_id`. A server that is configured under two
-/// addresses has only one vote.
+/// The node that counts for each connected server, by its `Link::server_id`. A server that is configured
+/// under two addresses has only one vote.
 #[derive(Default)]
 pub(crate) struct ServerOwners(watch::Sender<BTreeMap<String, Target>>);
 

@@ -1,4 +1,5 @@
-//! What an attempt to connect is doing. Calls fail before a slow attempt ends, and their errors name this step.
+//! What an attempt to connect is doing. Calls fail before a slow attempt ends, and their errors name this
+//! step.
 
 use std::sync::{Arc, Mutex};
 

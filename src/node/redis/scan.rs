@@ -1,4 +1,5 @@
-//! Finds the keys with a prefix. Asks for one page at a time on the connection of the locks, so that renewals pass between the pages.
+//! Finds the keys with a prefix. Asks for one page at a time on the connection of the locks, so that renewals
+//! pass between the pages.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use super::pipeline::NodeRequest;
 use super::state::ConnectionState;
 use crate::protocol::wire::{Key, Refusal, Unknown};
 
-/// How many keys of the database the server looks at for the first page, which must not be too large even with the longest names.
+/// How many keys of the database the server looks at for the first page, which must not be too large even
+/// with the longest names.
 const FIRST_COUNT: usize = 16;
 
 const MAX_COUNT: usize = 1_000;
@@ -23,7 +25,8 @@ const MAX_GROWTH: usize = 4;
 /// The intended size of a page. Renewals wait while it is sent.
 const PAGE_BYTES: usize = 256 * 1024;
 
-/// See [`Node::scan`](crate::node::Node::scan). Fails if `state` changes: a cursor is only valid for one server process.
+/// See [`Node::scan`](crate::node::Node::scan). Fails if `state` changes: a cursor is only valid for one
+/// server process.
 pub(super) async fn scan(
     mailbox: &Mailbox,
     target: &Target,

@@ -56,7 +56,8 @@ impl Waits {
         }
     }
 
-    /// A server without an identity waits after each connect. That counts as one wait, so that it is logged once.
+    /// A server without an identity waits after each connect. That counts as one wait, so that it is logged
+    /// once.
     fn unidentified_since(&self) -> Option<Instant> {
         let began_at = self.last.as_ref()?.began_at;
         self.former.as_ref().is_none_or(|(_, met)| *met < began_at).then_some(began_at)

@@ -6,7 +6,8 @@ use crate::protocol::quorum::Quorum;
 use crate::protocol::round::Round;
 use crate::protocol::wire::{Answer, KeyState, Value};
 
-/// Result of a round of [`Inspect`](crate::protocol::wire::Command::Inspect), [`JoinWaitList`](crate::protocol::wire::Command::JoinWaitList) or
+/// Result of a round of [`Inspect`](crate::protocol::wire::Command::Inspect),
+/// [`JoinWaitList`](crate::protocol::wire::Command::JoinWaitList) or
 /// [`Remove`](crate::protocol::wire::Command::Remove).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HolderStatus {
@@ -14,8 +15,8 @@ pub enum HolderStatus {
     /// One client has its value on a majority, so it holds the lock.
     Held {
         value: Value,
-        /// The time until the lock is free on a majority of the nodes, if it is not extended. `None` if the keys have no
-        /// expiry.
+        /// The time until the lock is free on a majority of the nodes, if it is not extended. `None` if the
+        /// keys have no expiry.
         free_in: Option<Duration>,
     },
     /// No client has a majority. Several clients have split the votes, or the nodes are free.
@@ -85,8 +86,8 @@ mod tests {
     use crate::protocol::wire::Unknown;
     use crate::tests::random;
 
-    /// Evaluates the answers of the nodes, one character for each. A letter is the value of a key that expires after as
-    /// many seconds as the node's position. `-`: free, `?`: timed out, `.`: no answer yet.
+    /// Evaluates the answers of the nodes, one character for each. A letter is the value of a key that
+    /// expires after as many seconds as the node's position. `-`: free, `?`: timed out, `.`: no answer yet.
     fn status(nodes: &str) -> String {
         let quorum = Quorum::of(nodes.len());
         let start = Instant::from_nanos(0);

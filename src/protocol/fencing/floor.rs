@@ -1,39 +1,44 @@
-//! The *floor* of a node that votes again: a number that is at least as large as all tokens that were ever granted.
+//! The *floor* of a node that votes again: a number that is at least as large as all tokens that were ever
+//! granted.
 //!
-//! A majority knows the largest token: q of N nodes. So any N - q + 1 nodes that can vote include one that knows it. If there are
-//! fewer, each waiting node reports the largest token that its clock has allowed so far.
+//! A majority knows the largest token: q of N nodes. So any N - q + 1 nodes that can vote include one that
+//! knows it. If there are fewer, each waiting node reports the largest token that its clock has allowed so
+//! far.
 //!
-//! The clocks need no node that can vote. So they could also give a second majority to clients with another list of nodes, and one
-//! wrong clock could decide the floor. [`ClockRule`] and [`foreign`](super::foreign) guard against this.
+//! The clocks need no node that can vote. So they could also give a second majority to clients with another
+//! list of nodes, and one wrong clock could decide the floor. [`ClockRule`] and [`foreign`](super::foreign)
+//! guard against this.
 
 use super::token::FencingToken;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::round::Round;
 use crate::protocol::wire::{Answer, NodeIndex};
 
-/// How [fencing tokens](crate::FencingToken) continue if too few nodes certainly know the largest one, for example because one of three
-/// is down, and another has restarted.
+/// How [fencing tokens](crate::FencingToken) continue if too few nodes certainly know the largest one, for
+/// example because one of three is down, and another has restarted.
 ///
-/// New tokens then start 10 minutes ahead of the clocks of the nodes. They are larger than all earlier ones, unless a node has lost data,
-/// and these clocks differ or were set back. This setting decides when the clocks may be used. The least strict client of a namespace
-/// decides for all.
+/// New tokens then start 10 minutes ahead of the clocks of the nodes. They are larger than all earlier ones,
+/// unless a node has lost data, and these clocks differ or were set back. This setting decides when the
+/// clocks may be used. The least strict client of a namespace decides for all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FencingAfterDataLoss {
-    /// When all nodes have answered. This protects better against wrong clocks and wrong lists of nodes, but elections can need an operator:
+    /// When all nodes have answered. This protects better against wrong clocks and wrong lists of nodes, but
+    /// elections can need an operator:
     ///
-    /// * While a node is down, new and restarted nodes may be unable to vote until it is back, or until you call
-    ///   [`bootstrap`](crate::Redlock::bootstrap).
-    /// * The client measures the wait of a restarted node on its own clock. So one client of fenced locks or elections must keep running for
-    ///   `max_ttl` after each restart.
-    /// * If a restarted node has stored the settings of a misconfigured client, call [`reconfigure`](crate::Redlock::reconfigure).
+    /// * While a node is down, new and restarted nodes may be unable to vote until it is back, or until you
+    ///   call [`bootstrap`](crate::Redlock::bootstrap).
+    /// * The client measures the wait of a restarted node on its own clock. So one client of fenced locks or
+    ///   elections must keep running for `max_ttl` after each restart.
+    /// * If a restarted node has stored the settings of a misconfigured client, call
+    ///   [`reconfigure`](crate::Redlock::reconfigure).
     WaitForAll,
-    /// When a majority has answered, and no node has other settings. All must answer if the clock of a node is more than 10 minutes ahead of
-    /// the client's. A restarted node measures its wait on its own clock.
+    /// When a majority has answered, and no node has other settings. All must answer if the clock of a node
+    /// is more than 10 minutes ahead of the client's. A restarted node measures its wait on its own clock.
     #[default]
     TrustTheClock,
-    /// Never. An operator has to call [`bootstrap`](crate::Redlock::bootstrap), also for each new namespace. Otherwise like
-    /// [`WaitForAll`](Self::WaitForAll).
+    /// Never. An operator has to call [`bootstrap`](crate::Redlock::bootstrap), also for each new namespace.
+    /// Otherwise like [`WaitForAll`](Self::WaitForAll).
     WaitForAnOperator,
 }
 
@@ -71,8 +76,8 @@ impl Floor {
         };
         let mut values: Vec<_> = answers.eligible().filter_map(highest).collect();
         values.sort_unstable();
-        // Each token was accepted by a majority, so only a minority reports less. If more nodes have answered, this leaves out a number
-        // that is too large.
+        // Each token was accepted by a majority, so only a minority reports less. If more nodes have
+        // answered, this leaves out a number that is too large.
         let token = values.get(quorum.tolerated_failures()).copied().unwrap_or_default();
         Floor { token, is_by_the_clock }
     }
@@ -123,7 +128,8 @@ impl ClockRule {
         if !is_enough {
             return Err(Obstacle::TooFewNodes);
         }
-        // The fastest clock of a bare majority decides, and the node would keep this floor after the clock is corrected.
+        // The fastest clock of a bare majority decides, and the node would keep this floor after the clock is
+        // corrected.
         if answered < quorum.nodes() && floor.is_far_above(self.highest_by_own_clock) {
             return Err(Obstacle::WrongClock);
         }

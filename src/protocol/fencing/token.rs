@@ -1,28 +1,31 @@
-//! Fencing tokens: numbers that increase with each lock on a resource. The user's store rejects requests with a smaller
-//! token than the largest one it has seen.
+//! Fencing tokens: numbers that increase with each lock on a resource. The user's store rejects requests with
+//! a smaller token than the largest one it has seen.
 //!
-//! This file proposes tokens. [`store`](crate::protocol::store) shows how a node accepts one, and [`attempt`](crate::protocol::claim::attempt) how a
-//! majority does.
+//! This file proposes tokens. [`store`](crate::protocol::store) shows how a node accepts one, and
+//! [`attempt`](crate::protocol::claim::attempt) how a majority does.
 //!
 //! # Why does a later lock have a larger token?
 //!
-//! Each node remembers the largest token that it has accepted for a resource. It accepts a token only *while the key of the
-//! same lock exists there*, and a fenced lock needs a majority that accepts its token. The majorities of two locks have a
-//! node in common. On this node, the second key was set after the first one had gone, so the first token was already
-//! accepted. The node accepted the second token only because it was larger.
+//! Each node remembers the largest token that it has accepted for a resource. It accepts a token only *while
+//! the key of the same lock exists there*, and a fenced lock needs a majority that accepts its token. The
+//! majorities of two locks have a node in common. On this node, the second key was set after the first one
+//! had gone, so the first token was already accepted. The node accepted the second token only because it was
+//! larger.
 //!
 //! # Why are clocks used?
 //!
-//! A client does not know the largest token. But a later client has a later time, so its clock is a good guess, and most
-//! locks need only one round trip. The order never depends on clocks. If the proposal is too small, a second round trip
-//! [raises](crate::protocol::wire::Command::Raise) the token above those that the nodes have reported.
+//! A client does not know the largest token. But a later client has a later time, so its clock is a good
+//! guess, and most locks need only one round trip. The order never depends on clocks. If the proposal is too
+//! small, a second round trip [raises](crate::protocol::wire::Command::Raise) the token above those that the
+//! nodes have reported.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::protocol::time::Instant;
 
-/// A number that increases with every acquisition of a [fenced mutex](crate::FencedMutex). It is also the term of a leader.
+/// A number that increases with every acquisition of a [fenced mutex](crate::FencedMutex). It is also the
+/// term of a leader.
 ///
 /// Your store remembers the largest token, and rejects requests with a smaller one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,8 +35,8 @@ impl FencingToken {
     /// Smaller than every token of a lock. Use it as the initial value in your store.
     pub const NONE: FencingToken = FencingToken(0);
 
-    /// The largest token. The Lua scripts on the nodes represent integers exactly only up to 2^53. Tokens are times in
-    /// microseconds, so this is enough until the year 2255.
+    /// The largest token. The Lua scripts on the nodes represent integers exactly only up to 2^53. Tokens are
+    /// times in microseconds, so this is enough until the year 2255.
     pub(crate) const LAST: FencingToken = FencingToken((1 << 53) - 1);
 
     /// Creates a token from a number that was stored.
@@ -51,7 +54,8 @@ impl FencingToken {
         FencingToken(micros(time.as_nanos())).min(FencingToken::LAST)
     }
 
-    /// Returns whether this token is larger than `other` by more than [`FURTHEST_AHEAD`]. If so, it is probably wrong.
+    /// Returns whether this token is larger than `other` by more than [`FURTHEST_AHEAD`]. If so, it is
+    /// probably wrong.
     pub(crate) fn is_far_above(self, other: FencingToken) -> bool {
         self.0.saturating_sub(other.0) > whole_micros(FURTHEST_AHEAD)
     }
@@ -71,11 +75,12 @@ impl fmt::Display for FencingToken {
 
 /// How far a proposal may be ahead of the node's clock.
 ///
-/// Without this limit, one client with a very wrong clock would make the clocks of all others useless for proposals.
+/// Without this limit, one client with a very wrong clock would make the clocks of all others useless for
+/// proposals.
 pub const FURTHEST_AHEAD: Duration = Duration::from_secs(600);
 
-/// How far a holder can raise its token above the node's clock or counter. This is twice [`FURTHEST_AHEAD`]: after a loss
-/// of data, tokens start that far ahead of the clocks, and clocks differ.
+/// How far a holder can raise its token above the node's clock or counter. This is twice [`FURTHEST_AHEAD`]:
+/// after a loss of data, tokens start that far ahead of the clocks, and clocks differ.
 pub const FURTHEST_RAISED: Duration = Duration::from_secs(1_200);
 
 /// Returns the largest token to which the holder of a lock can raise its own.
@@ -84,20 +89,20 @@ pub fn highest_raise(time: Instant, counter: FencingToken) -> FencingToken {
     FencingToken(base.saturating_add(whole_micros(FURTHEST_RAISED)))
 }
 
-/// How far the proposals of a client can be ahead of its clock. This is less than [`FURTHEST_AHEAD`], so that nodes accept
-/// them even if this clock is a little fast.
+/// How far the proposals of a client can be ahead of its clock. This is less than [`FURTHEST_AHEAD`], so that
+/// nodes accept them even if this clock is a little fast.
 const MAX_PROPOSAL_LEAD: Duration = Duration::from_secs(540);
 
-/// Returns the largest proposal that a node accepts at `time`. The number after `counter` is always accepted, because it
-/// cannot do any harm.
+/// Returns the largest proposal that a node accepts at `time`. The number after `counter` is always accepted,
+/// because it cannot do any harm.
 pub fn highest_proposal(time: Instant, counter: FencingToken) -> FencingToken {
     highest_by_clock(time).max(counter.next())
 }
 
 /// Returns the largest proposal that a node accepts because of its clock.
 ///
-/// If all nodes lose their data, new tokens start above this number. No earlier token can be larger, however wrong the
-/// clocks of the clients are.
+/// If all nodes lose their data, new tokens start above this number. No earlier token can be larger, however
+/// wrong the clocks of the clients are.
 pub fn highest_by_clock(time: Instant) -> FencingToken {
     FencingToken(micros(time.as_nanos()).saturating_add(whole_micros(FURTHEST_AHEAD))).min(FencingToken::LAST)
 }
@@ -107,8 +112,8 @@ pub fn highest_by_clock(time: Instant) -> FencingToken {
 /// Tokens are microseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer {
-    /// Wall clock at the origin of the protocol's clock, in microseconds. Read only once, so that proposals do not decrease
-    /// if the wall clock is set back.
+    /// Wall clock at the origin of the protocol's clock, in microseconds. Read only once, so that proposals
+    /// do not decrease if the wall clock is set back.
     origin: u64,
     /// How far the tokens of other clients were ahead of the wall clock, in microseconds.
     ahead: u64,
@@ -117,7 +122,8 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Creates a proposer. `origin` is the wall clock at the origin of the protocol's clock, in microseconds since 1970.
+    /// Creates a proposer. `origin` is the wall clock at the origin of the protocol's clock, in microseconds
+    /// since 1970.
     pub fn new(origin: u64) -> Self {
         Proposer { origin, ahead: 0, seen: FencingToken::NONE }
     }

@@ -50,7 +50,8 @@ pub enum Usage {
 }
 
 impl Key {
-    /// Returns the lock key of a resource: `{namespace}:{resource}`. With an empty namespace, it is only the resource.
+    /// Returns the lock key of a resource: `{namespace}:{resource}`. With an empty namespace, it is only the
+    /// resource.
     pub fn of_lock(namespace: &str, resource: &[u8]) -> Self {
         if namespace.is_empty() {
             return Key::from_wire(resource);
@@ -139,7 +140,8 @@ impl Key {
         &self.0.bytes[behind..]
     }
 
-    /// Returns the lock key that belongs to a wait list. This is unique, because a namespace cannot contain `#`.
+    /// Returns the lock key that belongs to a wait list. This is unique, because a namespace cannot contain
+    /// `#`.
     pub fn of_wait_list(list: &[u8]) -> Option<Self> {
         let (namespace, rest) = list.split_at(list.iter().position(|byte| *byte == b'#')?);
         let resource = rest.strip_prefix(LIST_MARK)?;
@@ -147,7 +149,8 @@ impl Key {
     }
 }
 
-/// The beginning of all keys of a node in a Redis Cluster, for example `{redlock}`. Keys with the same tag are on the same server.
+/// The beginning of all keys of a node in a Redis Cluster, for example `{redlock}`. Keys with the same tag
+/// are on the same server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HashTag(Arc<str>);
 

@@ -1,4 +1,5 @@
-//! What a client and one node exchange: a [`Command`] with a [`Key`] and a [`Value`], and an [`Answer`], which can be a [`Refusal`].
+//! What a client and one node exchange: a [`Command`] with a [`Key`] and a [`Value`], and an [`Answer`],
+//! which can be a [`Refusal`].
 
 mod answer;
 mod command;

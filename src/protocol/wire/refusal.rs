@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// Text for people: the reason of a server or of the operating system, if it is known. Escaped, and without a password.
+/// Text for people: the reason of a server or of the operating system, if it is known. Escaped, and without a
+/// password.
 pub type Cause = Option<Arc<str>>;
 
 /// Why there is no answer. This is never a denial: the node may have executed the command.
@@ -19,7 +20,8 @@ pub enum Unknown {
     Refused(Refusal),
     /// The reply does not match the command.
     UnexpectedReply,
-    /// The node may have executed the command, but another vote of the Redis Cluster counts for its master. Contains the cause in words.
+    /// The node may have executed the command, but another vote of the Redis Cluster counts for its master.
+    /// Contains the cause in words.
     SharedMaster(Arc<str>),
 }
 
@@ -100,13 +102,15 @@ pub enum Refusal {
     WrongType,
     /// The server does not know the script.
     NoScript,
-    /// Other clients of the namespace use other nodes or another `max_ttl`. Contains their settings in words, if they are known.
+    /// Other clients of the namespace use other nodes or another `max_ttl`. Contains their settings in words,
+    /// if they are known.
     OtherRules(Option<Arc<str>>),
     /// The server refuses `INFO`, so a loss of data could not be detected.
     NoInfo,
     /// The reply to `INFO` has no `run_id`, so a loss of data could not be detected.
     NoRunId,
-    /// A master of a Redis Cluster does not report its `run_id`, so it may have been promoted just before the connect.
+    /// A master of a Redis Cluster does not report its `run_id`, so it may have been promoted just before the
+    /// connect.
     Unsettled,
     /// The server may evict a held lock to free memory.
     Evicts,
@@ -120,7 +124,8 @@ pub enum Refusal {
     ClusterDown,
     /// The hash slot of the key is being moved to another master. Contains the slot, if it is known.
     ///
-    /// The client does not follow `ASK`: if the migration is aborted, a lock on the importing master is lost unnoticed.
+    /// The client does not follow `ASK`: if the migration is aborted, a lock on the importing master is lost
+    /// unnoticed.
     OpenSlot(Option<u16>),
     /// The client was built to only read.
     ReadOnlyClient,
@@ -135,7 +140,8 @@ impl Refusal {
         matches!(self, Refusal::Loading | Refusal::Busy)
     }
 
-    /// Returns whether the refusal stays until an operator changes the server, its users, or the settings of the clients.
+    /// Returns whether the refusal stays until an operator changes the server, its users, or the settings of
+    /// the clients.
     pub fn is_permanent(&self) -> bool {
         match self {
             Refusal::NoPermission(_)
@@ -215,7 +221,8 @@ impl Refusal {
     pub fn from_code(code: &str) -> Self {
         match code {
             "LOADING" => Refusal::Loading,
-            // With `replica-serve-stale-data no`, a replica without its master refuses scripts with the second code.
+            // With `replica-serve-stale-data no`, a replica without its master refuses scripts with the
+            // second code.
             "READONLY" | "MASTERDOWN" => Refusal::ReadOnly,
             "MISCONF" => Refusal::MisConf(None),
             "OOM" => Refusal::OutOfMemory,

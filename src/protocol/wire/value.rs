@@ -8,7 +8,8 @@ use crate::protocol::text::printable_bytes;
 
 /// Random value of one attempt: a version 4 UUID, or any 128 bits from 0.1.2 or a simulation.
 ///
-/// Each attempt needs a new one. Otherwise, a late roll-back of the first attempt would delete the key of the second.
+/// Each attempt needs a new one. Otherwise, a late roll-back of the first attempt would delete the key of the
+/// second.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub u128);
 
@@ -30,7 +31,8 @@ pub const LONGEST_SIGNATURE: usize = 512;
 /// A node returns at most this many bytes of a value. Other programs may store values of many megabytes.
 const LONGEST_SHOWN: usize = 1_024;
 
-// Values of this library are shorter, so nodes always return them completely: 32 digits, two colons, holder and metadata.
+// Values of this library are shorter, so nodes always return them completely: 32 digits, two colons, holder
+// and metadata.
 const _: () = assert!(34 + LONGEST_SIGNATURE < LONGEST_SHOWN);
 
 /// Value of a lock key: `{32 hex digits of the LeaseId}:{holder}[:{metadata}]`.
@@ -89,8 +91,8 @@ fn hex_digits(lease_id: LeaseId) -> [u8; 32] {
     std::array::from_fn(|place| DIGITS[(lease_id.0 >> (124 - 4 * place)) as usize & 0xf])
 }
 
-/// The part of a value that is the same for all attempts: `:{holder}[:{metadata}]`. The bytes start with space for the
-/// digits of the [`LeaseId`].
+/// The part of a value that is the same for all attempts: `:{holder}[:{metadata}]`. The bytes start with
+/// space for the digits of the [`LeaseId`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Signature(Arc<[u8]>);
 
@@ -106,14 +108,14 @@ impl Signature {
 
 /// What a leader stores next to its lock: `{32 hex digits of the LeaseId}::{term}:{revision}:{text}`.
 ///
-/// Another client may use the same key for a lock. The value of a lock is different, because the name of its holder follows
-/// the first colon, and is never empty.
+/// Another client may use the same key for a lock. The value of a lock is different, because the name of its
+/// holder follows the first colon, and is never empty.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Proclamation(Arc<[u8]>);
 
 impl Proclamation {
-    /// Creates the proclamation of the holder with this value. Each later proclamation of this holder needs a larger
-    /// `revision`.
+    /// Creates the proclamation of the holder with this value. Each later proclamation of this holder needs a
+    /// larger `revision`.
     pub fn new(value: &Value, term: FencingToken, revision: u64, text: &str) -> Self {
         let said = format!("::{term}:{revision}:{text}");
         Proclamation([lease_id(value), said.as_bytes()].concat().into())

@@ -1,8 +1,9 @@
 //! Finds cycles of waits.
 //!
-//! A process that holds one lock and waits for another may do so in independent futures. So a hold is *linked* to a wait only with
-//! [`Evidence`] that its release needs the end of that wait. A cycle of certain links fails as soon as it has lasted too long. The owner of a
-//! guard is unknown, so a cycle with guards is judged by its end: if a holder ends it, it was no deadlock.
+//! A process that holds one lock and waits for another may do so in independent futures. So a hold
+//! is *linked* to a wait only with [`Evidence`] that its release needs the end of that wait. A cycle of
+//! certain links fails as soon as it has lasted too long. The owner of a guard is unknown, so a cycle with
+//! guards is judged by its end: if a holder ends it, it was no deadlock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +43,8 @@ struct Member {
     is_mutual: bool,
     /// The wait began as soon as its task had received one of these holds. For a permit, that is usual.
     follows_at_once: bool,
-    /// A candidate waits for as long as the leader lives. A task that waits for its own permits has usually passed them to workers.
+    /// A candidate waits for as long as the leader lives. A task that waits for its own permits has usually
+    /// passed them to workers.
     may_be_endless: bool,
     text: String,
 }
@@ -90,7 +92,8 @@ impl Deadlocks {
         note
     }
 
-    /// Returns a report if a wait in a cycle of guards has given up, and two signs suggest that nothing else could have ended the cycle.
+    /// Returns a report if a wait in a cycle of guards has given up, and two signs suggest that nothing else
+    /// could have ended the cycle.
     fn judge_timeouts(&mut self, changes: &Changes, now: Millis) -> Option<String> {
         let with_signs = |evidence, needed| {
             self.report(evidence, now, |id, member| {

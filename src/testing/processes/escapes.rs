@@ -1,4 +1,5 @@
-//! What a user reads whose code leaves the simulation: the cause, and the form that works. docs/testing.md has the same advice.
+//! What a user reads whose code leaves the simulation: the cause, and the form that works. docs/testing.md
+//! has the same advice.
 
 use std::io::Write;
 

@@ -1,7 +1,9 @@
-//! Runs the code of users, and the real client, in simulated processes on [`MemoryNodes`](super::MemoryNodes).
+//! Runs the code of users, and the real client, in simulated processes on
+//! [`MemoryNodes`](super::MemoryNodes).
 //!
-//! Each process has its own tokio runtime, so that tasks of a plain `tokio::spawn` pause and crash with it. All runtimes take turns on
-//! the thread of the test. turmoil also has one runtime per host, but advances them in fixed ticks. madsim replaces tokio in the whole build.
+//! Each process has its own tokio runtime, so that tasks of a plain `tokio::spawn` pause and crash with it.
+//! All runtimes take turns on the thread of the test. turmoil also has one runtime per host, but advances
+//! them in fixed ticks. madsim replaces tokio in the whole build.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -1,13 +1,14 @@
 //! Outages of all nodes.
 //!
-//! Random faults end before a caller's timeout, so they rarely reach its error handling. An outage does. It has a history of its own, so that
-//! it does not change the random faults of a seed.
+//! Random faults end before a caller's timeout, so they rarely reach its error handling. An outage does. It
+//! has a history of its own, so that it does not change the random faults of a seed.
 
 use std::time::Duration;
 
 use super::world::{Millis, Violation, ViolationKind, millis};
 
-/// Outlasts three calls in a row with the default timeout, and leaves time to finish in a history of five minutes.
+/// Outlasts three calls in a row with the default timeout, and leaves time to finish in a history of five
+/// minutes.
 const MIN_LENGTH: Duration = Duration::from_secs(120);
 
 /// So that a call also fails if it begins a while after the outage.
@@ -25,10 +26,12 @@ const TIME_LIMIT_FACTOR: u64 = 10;
 pub enum Outages {
     /// No outages. For a program that works without its lock on purpose while Redis is down.
     Off,
-    /// Only an overlap of sections fails. Anything else, such as a panic, a failed assertion or an unfinished program, ends its history, and
-    /// the exploration prints one warning. A replay of this history fails, to show its timeline.
+    /// Only an overlap of sections fails. Anything else, such as a panic, a failed assertion or an unfinished
+    /// program, ends its history, and the exploration prints one warning. A replay of this history fails, to
+    /// show its timeline.
     Lenient,
-    /// Everything fails that also fails under random faults. So does a busy loop: 1,000 tries for one lock without a backoff.
+    /// Everything fails that also fails under random faults. So does a busy loop: 1,000 tries for one lock
+    /// without a backoff.
     Strict,
 }
 

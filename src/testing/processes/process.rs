@@ -17,7 +17,8 @@ use crate::api::redlock::Redlock;
 use crate::system::entropy::SeededEntropy;
 use crate::testing::MemoryNodes;
 
-/// A process of a [`Simulation`](super::Simulation), as its own code sees it. Cheap to clone. Do not pass it, or its clients, to another process.
+/// A process of a [`Simulation`](super::Simulation), as its own code sees it. Cheap to clone. Do not pass it,
+/// or its clients, to another process.
 #[derive(Clone)]
 pub struct Process(Arc<Inner>);
 
@@ -39,7 +40,8 @@ impl Process {
         Process(Arc::new(Inner { world, nodes, pid, name, dice, redlock: OnceLock::new() }))
     }
 
-    /// The name in the timeline, and the [holder](RedlockBuilder::holder) name of the clients of this process.
+    /// The name in the timeline, and the [holder](RedlockBuilder::holder) name of the clients of this
+    /// process.
     pub fn name(&self) -> &str {
         &self.0.name
     }
@@ -64,7 +66,8 @@ impl Process {
         self.0.world.record(self.0.pid, format_args!(": {text}"), false);
     }
 
-    /// The time since the start of the simulation. Unlike tokio's `Instant`, it can be compared between processes.
+    /// The time since the start of the simulation. Unlike tokio's `Instant`, it can be compared between
+    /// processes.
     pub fn elapsed(&self) -> Duration {
         self.0.world.elapsed()
     }
@@ -80,17 +83,19 @@ impl Process {
         range.start + self.0.dice.below(range.end - range.start)
     }
 
-    /// How many commands the clients of this process have sent since its start, to all nodes together. The scans of `list` do not count.
+    /// How many commands the clients of this process have sent since its start, to all nodes together. The
+    /// scans of `list` do not count.
     pub fn commands_sent(&self) -> u64 {
         self.0.world.state().processes[self.0.pid].commands
     }
 
-    /// Runs `work`, and fails the history if it overlaps with other work of the same `name`, in any process. This is a check, not a lock.
-    /// Unlike a counter of your own, it knows that a crash runs no destructors.
+    /// Runs `work`, and fails the history if it overlaps with other work of the same `name`, in any process.
+    /// This is a check, not a lock. Unlike a counter of your own, it knows that a crash runs no destructors.
     ///
-    /// Work of a paused or crashed process overlaps only if it *continues* after other work has entered. So it passes if
-    /// [`Mutex::run`](crate::Mutex::run) or [`run_until_lost`](crate::Guard::run_until_lost) cancels it. Work that checks
-    /// [`is_lost`](crate::Guard::is_lost) between its steps can fail, because a pause can follow the check.
+    /// Work of a paused or crashed process overlaps only if it *continues* after other work has entered. So
+    /// it passes if [`Mutex::run`](crate::Mutex::run) or [`run_until_lost`](crate::Guard::run_until_lost)
+    /// cancels it. Work that checks [`is_lost`](crate::Guard::is_lost) between its steps can fail, because a
+    /// pause can follow the check.
     ///
     /// # Cancel safety
     ///
@@ -104,7 +109,8 @@ impl Process {
         self.section(name, Admission::Holders(1), work)
     }
 
-    /// Like [`critical_section`](Self::critical_section), for work under a [semaphore](crate::Semaphore): up to `limit` can be inside.
+    /// Like [`critical_section`](Self::critical_section), for work under a [semaphore](crate::Semaphore): up
+    /// to `limit` can be inside.
     ///
     /// # Panics
     ///
@@ -120,15 +126,17 @@ impl Process {
         self.section(name, Admission::Holders(limit), work)
     }
 
-    /// Like [`critical_section`](Self::critical_section), for the work of a [reader](crate::RwLock::read): it can overlap with other
-    /// readers, but not with a [`write_section`](Self::write_section) of the same `name`.
+    /// Like [`critical_section`](Self::critical_section), for the work of a [reader](crate::RwLock::read): it
+    /// can overlap with other readers, but not with a [`write_section`](Self::write_section) of the same
+    /// `name`.
     #[track_caller]
     pub fn read_section<F: Future>(&self, name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
         self.section(name, Admission::Reader, work)
     }
 
-    /// Like [`critical_section`](Self::critical_section), for the work of a [writer](crate::RwLock::write): it can overlap neither with
-    /// another writer, nor with a [`read_section`](Self::read_section) of the same `name`.
+    /// Like [`critical_section`](Self::critical_section), for the work of a [writer](crate::RwLock::write):
+    /// it can overlap neither with another writer, nor with a [`read_section`](Self::read_section) of the
+    /// same `name`.
     #[track_caller]
     pub fn write_section<F: Future>(&self, name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
         self.section(name, Admission::Writer, work)

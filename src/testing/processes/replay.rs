@@ -1,7 +1,8 @@
-//! What determines a history, and its form as a string. Users keep these strings, so each must keep its meaning.
+//! What determines a history, and its form as a string. Users keep these strings, so each must keep its
+//! meaning.
 //!
-//! The seed is followed by `,NUMBER@HELD_TIME` for each random fault, or by one of `,outage:LENGTH@start` and `,outage:LENGTH@HELD_TIME`.
-//! Times are in milliseconds.
+//! The seed is followed by `,NUMBER@HELD_TIME` for each random fault, or by one of `,outage:LENGTH@start` and
+//! `,outage:LENGTH@HELD_TIME`. Times are in milliseconds.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! A tokio runtime with paused time that runs its tasks and advances its clock in separate steps.
 //!
-//! tokio does not tell when its next timer is due. But an idle runtime parks, and moves a paused clock to this timer. The hooks
-//! before and after the park wake the future of `block_on`, which tokio polls before any task. So `block_on` can return at both points.
+//! tokio does not tell when its next timer is due. But an idle runtime parks, and moves a paused clock to
+//! this timer. The hooks before and after the park wake the future of `block_on`, which tokio polls before
+//! any task. So `block_on` can return at both points.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -164,7 +165,8 @@ impl SteppedRuntime {
         }));
     }
 
-    /// Advances the clock of an idle runtime, neither beyond its next timer nor beyond `limit`. The woken tasks do not run yet.
+    /// Advances the clock of an idle runtime, neither beyond its next timer nor beyond `limit`. The woken
+    /// tasks do not run yet.
     pub(super) fn advance(&mut self, limit: Millis) {
         let SteppedRuntime { runtime, signals, clock, instant, .. } = self;
         *lock(&signals.goal) = Some(Goal::Later(*instant));

@@ -1,8 +1,9 @@
 //! Runs the processes in the order of simulated time, and pauses, crashes and partitions them.
 //!
-//! The only way to find the next timer of a process is to advance its clock, which cannot be undone. So a process can be ahead of the
-//! world, and runs only when the world has caught up. Its timers and the replies to its commands are exact. But if *another* process
-//! wakes it meanwhile, it reacts late. Waiters are advanced last, so that they are rarely ahead of a release.
+//! The only way to find the next timer of a process is to advance its clock, which cannot be undone. So a
+//! process can be ahead of the world, and runs only when the world has caught up. Its timers and the replies
+//! to its commands are exact. But if *another* process wakes it meanwhile, it reacts late. Waiters are
+//! advanced last, so that they are rarely ahead of a release.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,7 +19,8 @@ use crate::system::entropy::SeededEntropy;
 use crate::testing::MemoryNodes;
 use crate::testing::plan::below;
 
-/// How far a process can be ahead. Idle time costs one step for each multiple of this, where tokio's timer wheel stops anyway.
+/// How far a process can be ahead. Idle time costs one step for each multiple of this, where tokio's timer
+/// wheel stops anyway.
 const MAX_STEP: Millis = 64;
 
 /// In real time. After this, a thread probably waits for something that cannot happen.
@@ -74,7 +76,8 @@ impl Scheduler {
         Machine { name: name.into(), pid, status: Status::Running, runtime, program }
     }
 
-    /// Runs the processes until all wait for a later time, and their threads have ended. No fault could stop a thread.
+    /// Runs the processes until all wait for a later time, and their threads have ended. No fault could stop
+    /// a thread.
     pub(super) fn run_until_idle(&mut self) {
         self.run_tasks();
         let mut waits_since = None;
@@ -120,7 +123,8 @@ impl Scheduler {
                         }
                     });
                     idle = 0;
-                    // A resumed process must notice its losses before another one finds it in a critical section.
+                    // A resumed process must notice its losses before another one finds it in a critical
+                    // section.
                     continue;
                 }
                 world.state().processes[*pid].is_running = true;

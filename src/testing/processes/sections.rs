@@ -1,7 +1,7 @@
 //! Who is inside one critical section.
 //!
-//! Work whose process is paused or stalls is *suspended*: it may be cancelled before it does anything else. So it counts only if it
-//! continues, and then for each moment at which other work has entered meanwhile.
+//! Work whose process is paused or stalls is *suspended*: it may be cancelled before it does anything else.
+//! So it counts only if it continues, and then for each moment at which other work has entered meanwhile.
 
 use std::fmt;
 
@@ -37,7 +37,8 @@ struct Crowd {
 }
 
 impl Section {
-    /// Returns the number of the entry. If there is no room for it, also returns the processes that are inside.
+    /// Returns the number of the entry. If there is no room for it, also returns the processes that are
+    /// inside.
     pub(super) fn enter(
         &mut self,
         pid: Pid,

@@ -21,7 +21,8 @@ const STEP: Duration = Duration::from_millis(50);
 pub enum Slowness {
     /// Each reply is delayed by this, as from distant servers.
     RoundTrip(Duration),
-    /// Each node [hangs](MemoryNodes::stall) again and again, and runs for 250 ms in between, like a server with long scripts.
+    /// Each node [hangs](MemoryNodes::stall) again and again, and runs for 250 ms in between, like a server
+    /// with long scripts.
     Stalls {
         /// Of each stall, in steps of 50 ms.
         length: Duration,
@@ -56,10 +57,11 @@ impl Slowness {
     }
 }
 
-/// Runs `call` like a task that stalls. Each time that it is pending, `stall` says for how long it is not polled, even if it is woken. Needs the
-/// feature `simulation`, but works on any tokio runtime with timers.
+/// Runs `call` like a task that stalls. Each time that it is pending, `stall` says for how long it is not
+/// polled, even if it is woken. Needs the feature `simulation`, but works on any tokio runtime with timers.
 ///
-/// A [critical section](super::Process::critical_section) does not know of these stalls, so work that stalls in one counts as running.
+/// A [critical section](super::Process::critical_section) does not know of these stalls, so work that stalls
+/// in one counts as running.
 ///
 /// # Cancel safety
 ///

@@ -11,7 +11,8 @@ const LATENCY: Duration = Duration::from_millis(10);
 
 /// A value in a simulated database that rejects stale fencing tokens. Clones share the value.
 ///
-/// A request takes 10 ms, and arrives late if its process is paused meanwhile. In a simulation, its arrival is a line in the timeline.
+/// A request takes 10 ms, and arrives late if its process is paused meanwhile. In a simulation, its arrival
+/// is a line in the timeline.
 ///
 /// ```
 /// use std::{cell::Cell, rc::Rc, time::Duration};

@@ -13,13 +13,15 @@ use tokio::time::{sleep, timeout, timeout_at};
 use crate::messages::warn;
 use crate::voters::{PAUSE, beside, explain_missing_quorum, explain_new_servers, time_to_quorum};
 
-/// A server that is being restarted answers again after some seconds. Schedules do not start the program again so soon.
+/// A server that is being restarted answers again after some seconds. Schedules do not start the program
+/// again so soon.
 pub(crate) const CONNECT_FOR: Duration = Duration::from_secs(10);
 
 /// Longer than `connect` waits for new servers on loopback. Cron sends a mail for each message.
 const CONNECT_SILENTLY_FOR: Duration = Duration::from_secs(4);
 
-/// Even with a shorter time limit, one attempt can take this long. Without it, nothing is known about the servers.
+/// Even with a shorter time limit, one attempt can take this long. Without it, nothing is known about the
+/// servers.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 
 /// How long this command waits for a lock. This includes the time to connect.
@@ -107,8 +109,8 @@ async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Res
     attempts.await
 }
 
-/// Also waits until new servers can vote. With `verbose`, explains this wait. Sets `are_servers_new` during the long
-/// wait for remote ones.
+/// Also waits until new servers can vote. With `verbose`, explains this wait. Sets `are_servers_new` during
+/// the long wait for remote ones.
 async fn attempt(
     builder: &RedlockBuilder,
     verbose: bool,

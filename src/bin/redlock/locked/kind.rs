@@ -10,7 +10,8 @@ pub(crate) struct KindOptions {
     /// Pass a fencing token to the program, in REDLOCK_TOKEN
     #[arg(long, conflicts_with = "if_unreachable")]
     pub(crate) fenced: bool,
-    /// Allow N programs at the same time, on all machines together. Use the same N everywhere: the largest one is the limit
+    /// Allow N programs at the same time, on all machines together. Use the same N everywhere: the largest
+    /// one is the limit
     #[arg(long, value_name = "N", value_parser = permits, conflicts_with = "fenced")]
     pub(crate) at_most: Option<usize>,
     /// Share the lock with other programs that use --read

@@ -24,7 +24,8 @@ use crate::process::supervisor::{ForwardTo, Policy};
 use crate::values::{duration, is_unexpanded};
 use crate::voters::{PAUSE, explain_start, why_it_waits};
 
-/// How long a command waits for a lock before it reports problems of the servers, and how often it checks again.
+/// How long a command waits for a lock before it reports problems of the servers, and how often it checks
+/// again.
 const SILENT_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
@@ -39,7 +40,8 @@ pub(crate) struct ProgramOptions {
     /// program, as worker pools need. A lost lock and --max-time always signal all processes
     #[arg(long, value_name = "WHOM", value_enum, default_value_t = ForwardTo::Group)]
     forward_to: ForwardTo,
-    /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of the wait. It does not run beside a holder that was just seen
+    /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of
+    /// the wait. It does not run beside a holder that was just seen
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = IfUnreachable::Fail)]
     if_unreachable: IfUnreachable,
     /// Print who holds the lock, how long the wait was, why the program does not run, and how a server can
@@ -168,7 +170,8 @@ impl<'a> Launch<'a> {
         }
         let ended = self.run(Some(lock)).await;
         if matches!(ended, Ended::Lost) {
-            // Requests of the program can still be in flight. Unlike a release, this leaves the keys to expire.
+            // Requests of the program can still be in flight. Unlike a release, this leaves the keys to
+            // expire.
             redlock.shutdown(Duration::ZERO).await;
         }
         ended

@@ -31,7 +31,8 @@ pub(crate) struct OnceOptions {
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 struct SlotOptions {
-    /// Run the program once in each period, for example 5m. 5m means 14:00, 14:05 and so on. Periods above 1h use the local time
+    /// Run the program once in each period, for example 5m. 5m means 14:00, 14:05 and so on. Periods above 1h
+    /// use the local time
     #[arg(long, value_name = "TIME", value_parser = period)]
     every: Option<Duration>,
     /// Run the program once for this text, for example a version or a date
@@ -43,18 +44,19 @@ struct SlotOptions {
 struct JobOptions {
     #[command(flatten)]
     slot: SlotOptions,
-    /// With --slot: run the program again after this time, from 1s. Skipped calls do not extend it. Use it on all machines. Default: seven
-    /// days after the last call
+    /// With --slot: run the program again after this time, from 1s. Skipped calls do not extend it. Use it on
+    /// all machines. Default: seven days after the last call
     #[arg(long, value_name = "TIME", value_parser = time_of_slot, conflicts_with = "every")]
     remember: Option<Duration>,
     /// If another machine is running the program, wait until it is done. If it fails there, run it here
     #[arg(long)]
     wait: bool,
-    /// Do not start the program while an earlier run has not ended, on any machine. With --wait, wait for its end
+    /// Do not start the program while an earlier run has not ended, on any machine. With --wait, wait for its
+    /// end
     #[arg(long)]
     no_overlap: bool,
-    /// Do not run the program a second time, even if it fails. It can still run again with --if-unreachable run, or if most servers have
-    /// lost their data, or have forgotten it: see --remember
+    /// Do not run the program a second time, even if it fails. It can still run again with --if-unreachable
+    /// run, or if most servers have lost their data, or have forgotten it: see --remember
     #[arg(long)]
     at_most_once: bool,
 }
@@ -93,7 +95,8 @@ pub(crate) async fn once(
 }
 
 impl JobOptions {
-    /// Returns the name of the lock of the present slot. Unlike [`OnceJob::inspect`], it does not need the servers.
+    /// Returns the name of the lock of the present slot. Unlike [`OnceJob::inspect`], it does not need the
+    /// servers.
     fn lock_name(&self, name: &str) -> String {
         let slot = match self.slot.every {
             Some(period) => period_number(period).to_string(),
@@ -102,7 +105,8 @@ impl JobOptions {
         slot_lock(name, &slot)
     }
 
-    /// Returns the locks whose holder would keep this job from starting. A job that waits goes on only when it has the lock of its slot.
+    /// Returns the locks whose holder would keep this job from starting. A job that waits goes on only when
+    /// it has the lock of its slot.
     fn conflicts(&self, name: &str) -> Vec<String> {
         let mut locks = Vec::new();
         if !self.wait {
@@ -155,7 +159,8 @@ impl JobOptions {
         }
     }
 
-    /// Prints why the program did not run, may run again, or will not run again. `lock` belongs to the slot in which the call began.
+    /// Prints why the program did not run, may run again, or will not run again. `lock` belongs to the slot
+    /// in which the call began.
     async fn explain(
         &self,
         outcome: &Once<Result<Ended, Ended>>,

@@ -24,7 +24,8 @@ pub(crate) struct RunOptions {
     /// Do not wait if another client holds the lock, or if the servers do not answer
     #[arg(short, long)]
     nonblock: bool,
-    /// Wait no longer than this, for example 30s. Includes the time to reach the servers, which ends after about 10s
+    /// Wait no longer than this, for example 30s. Includes the time to reach the servers, which ends after
+    /// about 10s
     #[arg(short, long, value_name = "TIME", value_parser = duration, conflicts_with = "nonblock")]
     wait: Option<Duration>,
     /// The exit code if another client holds the lock

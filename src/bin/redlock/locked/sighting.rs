@@ -1,4 +1,5 @@
-//! For `--if-unreachable run`: remembers that the servers have shown a holder, so that the program does not start beside it when they fail.
+//! For `--if-unreachable run`: remembers that the servers have shown a holder, so that the program does not
+//! start beside it when they fail.
 //!
 //! The error of a call shows only its last attempt. So this module inspects the lock while the call waits.
 
@@ -13,7 +14,8 @@ use tokio::time::sleep;
 use crate::gate::Gate;
 use crate::locked::kind::KindOptions;
 
-/// The pause between two inspections doubles from the minimum, because a lock can have a new holder right after the first one.
+/// The pause between two inspections doubles from the minimum, because a lock can have a new holder right
+/// after the first one.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
@@ -22,7 +24,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Sighting(Cell<Option<(Instant, Duration)>>);
 
 impl Sighting {
-    /// The holder may have renewed its lock before the next inspection. It does so when two thirds of its ttl are left.
+    /// The holder may have renewed its lock before the next inspection. It does so when two thirds of its ttl
+    /// are left.
     pub(crate) fn may_be_valid(&self) -> bool {
         self.0
             .get()
@@ -53,14 +56,15 @@ impl Sighting {
         }
     }
 
-    /// Inspects a lock of a job. Must be polled before the job, which could otherwise see its own lock. A job that does not wait decides
-    /// at its first answer, so one inspection is enough.
+    /// Inspects a lock of a job. Must be polled before the job, which could otherwise see its own lock. A job
+    /// that does not wait decides at its first answer, so one inspection is enough.
     pub(crate) async fn look(&self, redlock: &Redlock, lock: &str) {
         self.record(redlock.mutex(lock).inspect().await.ok().as_ref().and_then(held_for));
     }
 }
 
-/// Returns when the lock of the holder that keeps out this command expires. `None` if there is none, or if the servers do not answer.
+/// Returns when the lock of the holder that keeps out this command expires. `None` if there is none, or if
+/// the servers do not answer.
 async fn conflict(redlock: &Redlock, name: &str, kind: &KindOptions) -> Option<Duration> {
     let lock = kind.lock(redlock, name);
     if !kind.read {

@@ -39,7 +39,8 @@ pub(crate) async fn list(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Operators also try what works elsewhere: a pattern or a key as in `redis-cli`, or the name in their crontab.
+/// Operators also try what works elsewhere: a pattern or a key as in `redis-cli`, or the name in their
+/// crontab.
 async fn explain_empty(redlock: &Redlock, connection: &ConnectionOptions, prefix: &[u8]) {
     let list = |prefix: &[u8]| {
         // Such a word would be an option.

@@ -1,6 +1,8 @@
-//! Finds the jobs and permits that have a name. Operators know the name in their crontab, but the locks have other names.
+//! Finds the jobs and permits that have a name. Operators know the name in their crontab, but the locks have
+//! other names.
 //!
-//! The Redis user may lack `+scan`, so this module inspects each lock that the name is likely to have. It cannot guess a `--slot`.
+//! The Redis user may lack `+scan`, so this module inspects each lock that the name is likely to have. It
+//! cannot guess a `--slot`.
 
 use std::time::Duration;
 
@@ -74,7 +76,8 @@ pub(crate) struct Related {
 }
 
 impl Related {
-    /// Inspects all candidates at once. An error is only a warning, because the caller has its answer for the name itself.
+    /// Inspects all candidates at once. An error is only a warning, because the caller has its answer for the
+    /// name itself.
     pub(crate) async fn find(redlock: &Redlock, candidates: Vec<Candidate>) -> Vec<Related> {
         let states = join_all(candidates.iter().map(|candidate| inspect(redlock, &candidate.lock))).await;
         // A name that is invalid, because it is too long with its prefix, cannot be held.

@@ -9,7 +9,8 @@ use crate::exit::EXIT_STOPPED;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ended {
     ByItself(ExitStatus),
-    /// It ended after Ctrl-C, or after this command had got TERM or INT, so it may not have finished its work.
+    /// It ended after Ctrl-C, or after this command had got TERM or INT, so it may not have finished its
+    /// work.
     Interrupted(ExitStatus),
     /// We stopped it.
     Stopped,

@@ -1,5 +1,6 @@
-//! Process 1 of a container has two more tasks: it must handle signals itself, because they have no default effect on it, and it must
-//! wait for all processes that have lost their parents. So process 1 does only these two tasks. It starts `redlock` again as a child process, which does the real work.
+//! Process 1 of a container has two more tasks: it must handle signals itself, because they have no default
+//! effect on it, and it must wait for all processes that have lost their parents. So process 1 does only
+//! these two tasks. It starts `redlock` again as a child process, which does the real work.
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{ExitCode, ExitStatus};

@@ -12,7 +12,8 @@ use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 pub(crate) const FORWARDED: [Signal; 6] =
     [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
-/// Receives the [`FORWARDED`] signals, and `CHILD` if the state of a child process has changed. These signals no longer end this process.
+/// Receives the [`FORWARDED`] signals, and `CHILD` if the state of a child process has changed. These signals
+/// no longer end this process.
 pub(crate) struct Signals(Vec<(Signal, Stream)>);
 
 impl Signals {
@@ -43,8 +44,9 @@ pub(crate) fn end_by(kind: Signal) {
     let _ = Command::new("sh").args(["-c", &script]).exec();
 }
 
-/// Until the program has started, a signal ends this process as usual, but only after the release of its keys. A waiter can have a gate,
-/// the lock of its slot, or the keys of an attempt whose replies have not arrived yet.
+/// Until the program has started, a signal ends this process as usual, but only after the release of its
+/// keys. A waiter can have a gate, the lock of its slot, or the keys of an attempt whose replies have not
+/// arrived yet.
 pub(crate) async fn release_on_signal<T>(
     redlock: &Redlock,
     has_started: impl Fn() -> bool,

@@ -1,7 +1,8 @@
 //! Lets the program use the terminal. It can then ask questions, and Ctrl-C and Ctrl-Z work as usual.
 //!
-//! Only one process group has the terminal. If you typed the command yourself, the program gets the terminal at once. In a script, other programs of the
-//! script may need it, too. So the program gets it when it asks for it, and the script gets it back at the end.
+//! Only one process group has the terminal. If you typed the command yourself, the program gets the terminal
+//! at once. In a script, other programs of the script may need it, too. So the program gets it when it asks
+//! for it, and the script gets it back at the end.
 
 use std::io::IsTerminal;
 use std::process::{Command, ExitCode};
@@ -19,8 +20,8 @@ use crate::process::watchdog::this_program;
 /// The first argument of the process that takes the terminal back.
 const TAKE_BACK: &str = "__terminal";
 
-/// Gives the terminal to this process group, if a shell has started this command alone. Returns whether this was possible. When this command ends, the shell
-/// takes the terminal back.
+/// Gives the terminal to this process group, if a shell has started this command alone. Returns whether this
+/// was possible. When this command ends, the shell takes the terminal back.
 pub(crate) fn lend(group: Pid) -> bool {
     std::io::stdout().is_terminal() && foreground() == Some(getpid()) && give(group)
 }
@@ -45,7 +46,8 @@ fn give(group: Pid) -> bool {
     foreground() == Some(group) || is_available() && tcsetpgrp(std::io::stdin(), group).is_ok()
 }
 
-/// Gives the terminal to a program that has stopped because it needs the terminal. Returns whether this was possible.
+/// Gives the terminal to a program that has stopped because it needs the terminal. Returns whether this was
+/// possible.
 pub(crate) fn lend_to(program: Pid) -> bool {
     getpgid(Some(program)).is_ok_and(give)
 }
@@ -54,7 +56,8 @@ pub(crate) fn lend_to(program: Pid) -> bool {
 pub(crate) struct BorrowedTerminal;
 
 impl Drop for BorrowedTerminal {
-    /// A process in the background may do this only if it ignores the signal TTOU, and only a shell can start such a process.
+    /// A process in the background may do this only if it ignores the signal TTOU, and only a shell can start
+    /// such a process.
     fn drop(&mut self) {
         if let Ok(program) = this_program(&std::process::id().to_string()) {
             let script = format!("trap '' TTOU; exec \"$0\" {TAKE_BACK}");
@@ -66,8 +69,8 @@ impl Drop for BorrowedTerminal {
 /// Set if Ctrl-C has killed the program.
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Call this if Ctrl-C has killed the program. It must also end the calling script or the typed loop. A script
-/// has not received the signal if the program had borrowed the terminal.
+/// Call this if Ctrl-C has killed the program. It must also end the calling script or the typed loop. A
+/// script has not received the signal if the program had borrowed the terminal.
 pub(crate) fn interrupt_caller(had_borrowed_terminal: bool) {
     IS_INTERRUPTED.store(true, Ordering::Relaxed);
     if had_borrowed_terminal {
@@ -75,8 +78,8 @@ pub(crate) fn interrupt_caller(had_borrowed_terminal: bool) {
     }
 }
 
-/// Ends this process with the signal INT, if Ctrl-C has killed the program. After a normal exit, even with the
-/// code 130, bash would continue its script or loop.
+/// Ends this process with the signal INT, if Ctrl-C has killed the program. After a normal exit, even with
+/// the code 130, bash would continue its script or loop.
 pub(crate) fn end_as_interrupted() {
     if IS_INTERRUPTED.load(Ordering::Relaxed) {
         end_by(Signal::INT);

@@ -39,9 +39,11 @@ pub(crate) struct ClusterPart {
     pub(crate) shared_tag: HashTag,
     /// Whether the stored number is known to be the same. All nodes of the cluster share this.
     pub(crate) agreement: Arc<Mutex<Agreement>>,
-    /// The id and address of the masters, which can answer if the configured members are gone. All nodes of the cluster share this.
+    /// The id and address of the masters, which can answer if the configured members are gone. All nodes of
+    /// the cluster share this.
     pub(crate) known_masters: Arc<Mutex<Vec<(String, Address)>>>,
-    /// The last promoted master, and when this client noticed it. Only used if the server cannot store this time.
+    /// The last promoted master, and when this client noticed it. Only used if the server cannot store this
+    /// time.
     pub(crate) noticed: Arc<Mutex<Option<(Identity, Instant)>>>,
 }
 
@@ -52,7 +54,8 @@ impl ClusterPart {
     }
 }
 
-/// How a client knows that all clients use its number of votes. The best evidence is the largest. See `topology/votes.rs`.
+/// How a client knows that all clients use its number of votes. The best evidence is the largest. See
+/// `topology/votes.rs`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Agreement {
     #[default]

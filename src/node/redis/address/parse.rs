@@ -1,5 +1,5 @@
-//! Turns each [`NodeConfig`] into a [`Target`]. Everything is checked before the first connection. No error may show a password, so
-//! most errors hide a part of the address.
+//! Turns each [`NodeConfig`] into a [`Target`]. Everything is checked before the first connection. No error
+//! may show a password, so most errors hide a part of the address.
 
 use std::sync::Arc;
 
@@ -34,7 +34,8 @@ fn is_in_name(byte: u8) -> bool {
 }
 
 impl Target {
-    /// Parses all nodes of a client. Fails if there is none, if one is invalid, or if two have the same address.
+    /// Parses all nodes of a client. Fails if there is none, if one is invalid, or if two have the same
+    /// address.
     pub(crate) fn all(configs: &[NodeConfig]) -> Result<Vec<Target>, SettingsError> {
         if configs.is_empty() {
             return Err(SettingsError::new("nodes", "", format_args!("at least 1 node")));
@@ -42,7 +43,8 @@ impl Target {
         let mut targets: Vec<Target> = Vec::with_capacity(configs.len());
         let parsed: Vec<_> = configs.iter().map(Target::parse).collect::<Result<_, _>>()?;
         for mut target in parsed.into_iter().flat_map(Target::for_each_vote) {
-            // `mymaster` is the usual name, so two independent masters often have the same one. The same is true for clusters.
+            // `mymaster` is the usual name, so two independent masters often have the same one. The same is
+            // true for clusters.
             if target.directory.is_some() && targets.iter().any(|other| other.is_same(&target)) {
                 target.name = format!("{}#{}", target.name, targets.len() + 1);
             }
@@ -107,8 +109,8 @@ impl Target {
         // The error of the `redis` crate may contain the address, and so a password.
         let info = url.as_str().into_connection_info().map_err(|_| refused(&forms))?;
         let name = match info.addr() {
-            // A `?` in the password has cut the URL. The host is then a part of the password, and would be shown as the
-            // node's name.
+            // A `?` in the password has cut the URL. The host is then a part of the password, and would be
+            // shown as the node's name.
             ConnectionAddr::Tcp(..) if is_login_cut(&url) => {
                 return Err(refused(LOGIN_IS_CUT));
             }
@@ -148,7 +150,8 @@ impl Target {
         }
         check_length("username", login.username().unwrap_or_default())?;
         check_length("password", login.password().unwrap_or_default())?;
-        // Without a password, the client would not log in, and the server would treat it as the user `default`.
+        // Without a password, the client would not log in, and the server would treat it as the user
+        // `default`.
         if login.password().is_none() && login.username().is_some_and(|username| !username.is_empty()) {
             login = login.set_password("");
         }
@@ -276,8 +279,8 @@ impl Target {
         Ok(Target { name: tag.to_owned(), directory, ..server })
     }
 
-    /// Returns one node for each vote. A Redis Cluster can be three nodes: the hash slots of `redlock1` to `redlock3` are on three masters in
-    /// every evenly divided cluster of 3 to 24 masters.
+    /// Returns one node for each vote. A Redis Cluster can be three nodes: the hash slots of `redlock1` to
+    /// `redlock3` are on three masters in every evenly divided cluster of 3 to 24 masters.
     fn for_each_vote(self) -> Vec<Target> {
         let Some(Directory { hosts, lookup: Lookup::Slot(part) }) = &self.directory else {
             return vec![self];

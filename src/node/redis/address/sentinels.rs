@@ -1,7 +1,7 @@
 //! The Sentinels in the address of a node: how many they are, and whether they are one group.
 //!
-//! Sentinels find each other through their master. Those that start with another master form a separate group, which reports only its
-//! own size. So the address is the only evidence that more Sentinels exist.
+//! Sentinels find each other through their master. Those that start with another master form a separate
+//! group, which reports only its own size. So the address is the only evidence that more Sentinels exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +27,8 @@ pub(crate) struct SentinelView {
 }
 
 impl SentinelView {
-    /// During a failover, one group names two masters, but its members know each other. One direction is not enough: a Sentinel
-    /// remembers those that have left its group.
+    /// During a failover, one group names two masters, but its members know each other. One direction is not
+    /// enough: a Sentinel remembers those that have left its group.
     fn is_in_group_of(&self, other: &SentinelView) -> bool {
         self.id == other.id
             || self.master == other.master

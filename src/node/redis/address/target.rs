@@ -93,8 +93,8 @@ impl Target {
         }
     }
 
-    /// Asks for the logins of this node, and returns the same settings for one attempt to connect. Its connections
-    /// use these logins. Later ones, such as a reconnect to a Sentinel, ask again.
+    /// Asks for the logins of this node, and returns the same settings for one attempt to connect. Its
+    /// connections use these logins. Later ones, such as a reconnect to a Sentinel, ask again.
     pub(crate) async fn for_attempt(&self, connect_timeout: Option<Duration>) -> Result<Target, String> {
         let pin = async |source: &Option<LoginSource>| match source {
             Some(source) => {
@@ -162,7 +162,8 @@ impl Target {
         .to_owned()
     }
 
-    /// Returns the name of the node for logs and errors, without the login. It must be the same in all clients.
+    /// Returns the name of the node for logs and errors, without the login. It must be the same in all
+    /// clients.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
@@ -181,8 +182,8 @@ impl Target {
         targets.iter().filter(|_| uses_tls).filter(is_plain).map(Target::name).collect()
     }
 
-    /// Prepares text from this server for errors and logs. The password is replaced, because a server can repeat it
-    /// anywhere.
+    /// Prepares text from this server for errors and logs. The password is replaced, because a server can
+    /// repeat it anywhere.
     pub(crate) fn printable(&self, text: &str) -> String {
         match self.info.redis_settings().password() {
             None | Some("") => printable(text),
@@ -225,7 +226,8 @@ impl Target {
         self.tls.as_ref()
     }
 
-    /// Returns the settings for a member of a cluster whose certificate contains the configured name, not its own.
+    /// Returns the settings for a member of a cluster whose certificate contains the configured name, not its
+    /// own.
     #[cfg(feature = "tls-no-provider")]
     pub(crate) fn with_configured_name(&self) -> Option<Target> {
         Some(Target { tls: Some(self.tls.as_ref()?.with_configured_name()?), ..self.clone() })

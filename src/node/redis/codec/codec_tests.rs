@@ -396,7 +396,8 @@ fn bulk(text: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat()
 }
 
-/// The reply of a script for fenced locks. The first number says whether the server can vote. It can be invalid.
+/// The reply of a script for fenced locks. The first number says whether the server can vote. It can be
+/// invalid.
 fn any_judged() -> impl Strategy<Value = Vec<u8>> {
     let number = prop_oneof![0..4u64, any::<u64>()].prop_map(|number| bulk(number.to_string().as_bytes()));
     let nonce = any::<u128>().prop_map(|nonce| bulk(format!("{nonce:032x}").as_bytes()));

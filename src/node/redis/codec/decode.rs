@@ -48,7 +48,8 @@ pub(crate) enum DecodedBatch {
     Same(Wire),
     /// One reply for each command.
     Each(Vec<Wire>),
-    /// An error of the whole call. No lock was changed, except that earlier keys of a batch of renewals may be renewed.
+    /// An error of the whole call. No lock was changed, except that earlier keys of a batch of renewals may
+    /// be renewed.
     Refused(Wire),
 }
 
@@ -168,8 +169,8 @@ fn decode_plain(command: &Command, reply: Wire) -> Answer {
         (Command::LeaveWaitList { .. }, reply) => {
             sighting(&reply).map_or(UNEXPECTED_REPLY, |_| Answer::LeftWaitList)
         }
-        // The reply of join_wait_list.lua. The next arm handles inspect.lua, which is called instead if the wait list cannot
-        // be used.
+        // The reply of join_wait_list.lua. The next arm handles inspect.lua, which is called instead if the
+        // wait list cannot be used.
         (Command::JoinWaitList { .. }, Wire::Array(parts)) if matches!(parts[..], [Wire::Int(0 | 1), ..]) => {
             let is_listed = parts[0] == Wire::Int(1);
             let seen = match parts.len() {

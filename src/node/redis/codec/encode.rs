@@ -165,7 +165,8 @@ pub(crate) fn encode(
                 out.parts(&key.wait_list());
             }
             out.part(value.as_bytes());
-            // Arguments have fixed positions. So those before the last one must be present, even if they are empty.
+            // Arguments have fixed positions. So those before the last one must be present, even if they are
+            // empty.
             let mode = if peeks { "peek" } else { "" };
             [channel, mode].iter().take(arguments - 1).for_each(|part| out.part(part.as_bytes()));
             if lingers {
@@ -217,7 +218,8 @@ fn wait_list_arguments(command: &Command, channel: &str, out: &mut Writer<'_>) {
     }
 }
 
-/// The kind of a command that can share one call with others of the same kind. They must belong to different locks of one namespace.
+/// The kind of a command that can share one call with others of the same kind. They must belong to different
+/// locks of one namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchKind {
     /// A release without any other options.
@@ -263,7 +265,8 @@ impl BatchKind {
     }
 }
 
-/// Encodes several commands of one [`BatchKind`] as one call. If they concern wait lists, the client must be allowed to use those.
+/// Encodes several commands of one [`BatchKind`] as one call. If they concern wait lists, the client must be
+/// allowed to use those.
 pub(crate) fn encode_batch<'a>(
     commands: impl ExactSizeIterator<Item = &'a Command> + Clone,
     call: ScriptCall,
@@ -330,7 +333,8 @@ pub(crate) fn encode_batch<'a>(
     }
 }
 
-/// Calls `readers.lua`. Passes only the keys that the action needs: while a hash slot is being moved, a missing key makes a call fail.
+/// Calls `readers.lua`. Passes only the keys that the action needs: while a hash slot is being moved, a
+/// missing key makes a call fail.
 fn call_readers_script(
     key: &Key,
     gate: Option<&Key>,

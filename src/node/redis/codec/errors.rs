@@ -12,7 +12,8 @@ use crate::protocol::wire::Refusal;
 
 /// Reads the reason from an error of the server. `show` prepares its text for people.
 pub(crate) fn refusal(error: &ServerError, show: impl Fn(&str) -> String) -> Refusal {
-    // An error inside a script has no error code, so recognise a missing ACL permission by the text of the error.
+    // An error inside a script has no error code, so recognise a missing ACL permission by the text of the
+    // error.
     const IN_REDIS: &str = "user executing the script can't";
     const IN_VALKEY: &str = "ACL failure in script";
     let inside = error.details().is_some_and(|text| text.contains(IN_REDIS) || text.contains(IN_VALKEY));
@@ -34,7 +35,8 @@ pub(crate) fn refusal(error: &ServerError, show: impl Fn(&str) -> String) -> Ref
     }
 }
 
-/// Removes the place in the script from the text of an error. It follows the text since Redis 7.0, and precedes it in older versions.
+/// Removes the place in the script from the text of an error. It follows the text since Redis 7.0, and
+/// precedes it in older versions.
 fn without_place(details: &str) -> &str {
     let text = match details.rsplit_once(" script: ") {
         Some((text, place)) if place.contains("@user_script") => text,
@@ -49,8 +51,8 @@ fn without_place(details: &str) -> &str {
     text.trim_end_matches(['.', ' '])
 }
 
-/// Before Redis 7.0, an error inside a script has the code `ERR`. Its own code follows the place in the script, as in
-/// `Error running script (..): @user_script:22: @user_script: 22: -READONLY You ..`.
+/// Before Redis 7.0, an error inside a script has the code `ERR`. Its own code follows the place in the
+/// script, as in `Error running script (..): @user_script:22: @user_script: 22: -READONLY You ..`.
 fn refusal_in_script(details: &str) -> Option<Refusal> {
     let parts = details.strip_prefix("Error running script")?.split(": ");
     let codes = parts.filter_map(|part| part.trim_start_matches('-').split(' ').next());
@@ -85,7 +87,8 @@ pub(crate) fn is_unknown_script(reply: &Wire) -> bool {
     matches!(reply, Wire::ServerError(error) if error.code() == "NOSCRIPT")
 }
 
-/// Returns whether a server or a proxy does not offer the command. Some proxies send no error code before the text.
+/// Returns whether a server or a proxy does not offer the command. Some proxies send no error code before the
+/// text.
 pub(crate) fn is_unknown_command(error: &ServerError) -> bool {
     let text = format!("{} {}", error.code(), error.details().unwrap_or_default()).to_ascii_lowercase();
     text.contains("unknown command") || text.contains("unsupported command")

@@ -114,8 +114,8 @@ pub(super) static SCRIPTS: [&Script; 15] = [
     &READERS,
 ];
 
-/// An empty script that is loaded after all [`SCRIPTS`], and whose text depends on them. If a server can run it, it has them. Unlike
-/// `SCRIPT EXISTS`, this test needs no further ACL permission.
+/// An empty script that is loaded after all [`SCRIPTS`], and whose text depends on them. If a server can run
+/// it, it has them. Unlike `SCRIPT EXISTS`, this test needs no further ACL permission.
 pub(super) static ALL_LOADED: LazyLock<String> = LazyLock::new(|| {
     let all = redis::Script::new(&SCRIPTS.map(|script| script.text).concat());
     format!("-- {} {}", env!("CARGO_PKG_NAME"), all.get_hash())

@@ -1,4 +1,5 @@
-//! Reads how a Redis Cluster divides the keys between its servers. Each key belongs to one of 16384 hash slots.
+//! Reads how a Redis Cluster divides the keys between its servers. Each key belongs to one of 16384 hash
+//! slots.
 
 use redis::Value as Wire;
 
@@ -7,7 +8,8 @@ use crate::node::redis::address::target::Target;
 use crate::node::redis::transport::connection::{LONGEST_REPLY, Reader, field};
 use crate::protocol::wire::Refusal;
 
-/// Each range is compared with the known shards, so their number must be limited. Redis recommends at most 1000 servers.
+/// Each range is compared with the known shards, so their number must be limited. Redis recommends at most
+/// 1000 servers.
 const MAX_SHARDS: usize = 2_500;
 
 /// The servers of all slots, as one member of the cluster reports them in `CLUSTER SLOTS`.
@@ -39,8 +41,8 @@ pub(crate) struct Member {
 impl SlotMap {
     /// Reads the reply of the member at the address `asked`. Returns `None` if it has another form.
     ///
-    /// The reply repeats the servers of a shard for each of up to 16384 ranges. They are parsed only once, or the thread would be
-    /// blocked for too long.
+    /// The reply repeats the servers of a shard for each of up to 16384 ranges. They are parsed only once, or
+    /// the thread would be blocked for too long.
     pub(crate) fn read(mut reply: &[u8], asked: &Address) -> Option<Self> {
         // For each shard, the number of its servers, and their bytes.
         let (mut map, mut known) = (SlotMap::default(), Vec::<(u16, &[u8])>::new());
@@ -129,8 +131,8 @@ pub(crate) fn moved_to(reply: &Wire) -> Option<&str> {
     }
 }
 
-/// Returns the server to which `source` is moving the slot of a key that it does not have: `ASK 2639 10.0.0.1:6379`. This server may
-/// not have any slot yet, so the [`SlotMap`] may not know it.
+/// Returns the server to which `source` is moving the slot of a key that it does not have:
+/// `ASK 2639 10.0.0.1:6379`. This server may not have any slot yet, so the [`SlotMap`] may not know it.
 pub(crate) fn importing_server(reply: &Wire, source: &Address) -> Option<Address> {
     let Wire::ServerError(error) = reply else { return None };
     let (host, port) =

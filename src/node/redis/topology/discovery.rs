@@ -1,28 +1,34 @@
-//! Finds the server of a node, if its address can change: asks Sentinels or the members of a Redis Cluster which server is the
-//! master, and keeps asking while the client is connected.
+//! Finds the server of a node, if its address can change: asks Sentinels or the members of a Redis Cluster
+//! which server is the master, and keeps asking while the client is connected.
 //!
-//! After a failover, the former master can accept commands for a long time: for ten seconds, or until a network failure
-//! ends. A client that still used it could renew its locks there, while other clients acquire the same locks from the new
-//! master. So a client uses a server only while enough other servers name it, and it asks each of them itself.
+//! After a failover, the former master can accept commands for a long time: for ten seconds, or until a
+//! network failure ends. A client that still used it could renew its locks there, while other clients acquire
+//! the same locks from the new master. So a client uses a server only while enough other servers name it, and
+//! it asks each of them itself.
 //!
-//! **Why two clients never use two masters:** to use a new master, a client needs enough servers that name it, and it must have been
-//! the master for [`SETTLED`]. To use the former master, a client needs enough servers that have named it in the last
-//! [`CONFIRMED_FOR`]. "Enough" always includes a server that knows about the failover, and it names one master at a time. So all clients
-//! leave the former master first.
+//! **Why two clients never use two masters:** to use a new master, a client needs enough servers that name
+//! it, and it must have been the master for [`SETTLED`]. To use the former master, a client needs enough
+//! servers that have named it in the last [`CONFIRMED_FOR`]. "Enough" always includes a server that knows
+//! about the failover, and it names one master at a time. So all clients leave the former master first.
 //!
-//! **Sentinels:** enough is a majority, because two majorities have a Sentinel in common. This does not depend on how the failover began. An operator can start one at a Sentinel that reaches
-//! no other: `SENTINEL FAILOVER` needs no votes. The others learn about it when the network works again. Until then, this Sentinel
-//! alone names the new master. What a Sentinel reports about the others is no replacement: they may answer its pings
-//! before they know what it knows, and `CKQUORUM` counts them until `down-after-milliseconds` has passed. Sentinels
-//! that have split into groups report too small a size, so all [listed](crate::node::redis::address::sentinels) ones count, even if they are silent.
+//! **Sentinels:** enough is a majority, because two majorities have a Sentinel in common. This does not
+//! depend on how the failover began. An operator can start one at a Sentinel that reaches no other:
+//! `SENTINEL FAILOVER` needs no votes. The others learn about it when the network works again. Until then,
+//! this Sentinel alone names the new master. What a Sentinel reports about the others is no replacement: they
+//! may answer its pings before they know what it knows, and `CKQUORUM` counts them until
+//! `down-after-milliseconds` has passed. Sentinels that have split into groups report too small a size, so
+//! all [listed](crate::node::redis::address::sentinels) ones count, even if they are silent.
 //!
-//! **Redis Cluster:** enough is `(N - 1) / 2` of the `N - 1` other masters. A replica needs the votes of more than half of all masters, so at least one
-//! of them has voted, and learns the result within milliseconds. The master itself does not count: it may be cut off together with the client. A
-//! cluster with one master has no others, so a client that is cut off together with it does not notice a forced failover. `CLUSTER FAILOVER
-//! TAKEOVER` needs no votes, so a client does not notice it if enough of the other masters are cut off together with the client and the former master.
+//! **Redis Cluster:** enough is `(N - 1) / 2` of the `N - 1` other masters. A replica needs the votes of more
+//! than half of all masters, so at least one of them has voted, and learns the result within milliseconds.
+//! The master itself does not count: it may be cut off together with the client. A cluster with one master
+//! has no others, so a client that is cut off together with it does not notice a forced failover.
+//! `CLUSTER FAILOVER TAKEOVER` needs no votes, so a client does not notice it if enough of the other masters
+//! are cut off together with the client and the former master.
 //!
-//! A master of a cluster that has no `run_id` may have been promoted just before each connect. So it renews no lock for [`SETTLED`], and its
-//! wait for new locks begins afterwards. The only master of a cluster is exempt: its predecessor has voted for it, and so knows of the failover.
+//! A master of a cluster that has no `run_id` may have been promoted just before each connect. So it renews
+//! no lock for [`SETTLED`], and its wait for new locks begins afterwards. The only master of a cluster is
+//! exempt: its predecessor has voted for it, and so knows of the failover.
 
 use std::time::Duration;
 
@@ -83,11 +89,11 @@ impl ConfirmedMaster {
         matches!(self.group.lookup, Lookup::Slot(_)) && self.group.size() == 1
     }
 
-    /// Keeps asking whether the server is still the master. As soon as another server may be the master, returns the reason. Tells
-    /// `confirmed_until` when the last confirmation ends.
+    /// Keeps asking whether the server is still the master. As soon as another server may be the master,
+    /// returns the reason. Tells `confirmed_until` when the last confirmation ends.
     ///
-    /// Poll this future before a reply of the server is processed. After a pause of this process, the future notices at
-    /// once that the last confirmation is too old.
+    /// Poll this future before a reply of the server is processed. After a pause of this process, the future
+    /// notices at once that the last confirmation is too old.
     pub(crate) async fn watch(&mut self, confirmed_until: impl Fn(Instant)) -> &'static str {
         while let Some(confirmed_at) = self.group.confirmed_at(&self.address) {
             let end = confirmed_at + CONFIRMED_FOR;
@@ -114,8 +120,8 @@ pub(crate) struct Established {
     pub(crate) unfit: Option<String>,
 }
 
-/// Makes one attempt to connect to a node: finds its server first, if the address can change. An error is a text for users, and never
-/// contains a password.
+/// Makes one attempt to connect to a node: finds its server first, if the address can change. An error is a
+/// text for users, and never contains a password.
 pub(crate) async fn establish(context: &NodeContext) -> Result<Established, String> {
     let notifications = &context.notifications;
     let timeouts = context.timeouts.within(context.timeouts.max_attempt());
@@ -196,8 +202,8 @@ pub(crate) async fn separate_groups(node: &Target, patience: Duration) -> Option
     master.reported.borrow().separate_groups()
 }
 
-/// Returns when a master of a cluster was promoted, or `None` if it was always a master or has no `run_id`. Fails if
-/// other clients may still use the former master.
+/// Returns when a master of a cluster was promoted, or `None` if it was always a master or has no `run_id`.
+/// Fails if other clients may still use the former master.
 async fn settled_promotion(
     part: &ClusterPart,
     link: &mut Link,

@@ -1,15 +1,16 @@
-//! Makes all clients of a Redis Cluster use the same number of votes. Clients with one vote and with three use different keys, so both
-//! could get the same lock.
+//! Makes all clients of a Redis Cluster use the same number of votes. Clients with one vote and with three
+//! use different keys, so both could get the same lock.
 //!
-//! The key `{redlock}#votes` is the authority. The first client stores its number there, and clients with another number are refused.
-//! Released versions know only this key.
+//! The key `{redlock}#votes` is the authority. The first client stores its number there, and clients with
+//! another number are refused. Released versions know only this key.
 //!
-//! With three votes, the master of this key must not be a single point of failure. So a client that has read 3 from this master stores a
-//! *copy* beside each vote. While the master is unreachable, a client starts if a replica of the key has its number, or two copies say 3.
+//! With three votes, the master of this key must not be a single point of failure. So a client that has read
+//! 3 from this master stores a *copy* beside each vote. While the master is unreachable, a client starts if a
+//! replica of the key has its number, or two copies say 3.
 //!
-//! **Why a copy is never wrong:** it is written only after the key said 3, and the key changes only when an operator deletes it, after
-//! the copies (docs/cluster.md). A missing key or copy proves nothing: another client may store its number at the same time. So it never
-//! counts as agreed.
+//! **Why a copy is never wrong:** it is written only after the key said 3, and the key changes only when an
+//! operator deletes it, after the copies (docs/cluster.md). A missing key or copy proves nothing: another
+//! client may store its number at the same time. So it never counts as agreed.
 
 use std::time::Duration;
 
@@ -179,7 +180,8 @@ impl Votes<'_> {
         self.timeouts.connect / 4
     }
 
-    /// Reads the key from its master, and first stores `ours` if it is missing. Fails if the master is unreachable.
+    /// Reads the key from its master, and first stores `ours` if it is missing. Fails if the master is
+    /// unreachable.
     async fn at_master(&self, tag: &HashTag, ours: Option<usize>) -> Result<Stored, String> {
         let (master, key) = (self.master_of(tag)?, key(tag));
         let store = ours.map(|ours| cmd("SET").arg(&key).arg(ours).arg("NX").take());

@@ -118,7 +118,8 @@ fn check_peer(stream: &TcpStream) -> std::io::Result<()> {
 
 /// Disables delays for small commands, and lets the kernel detect a lost peer, too.
 ///
-/// Systems such as Wine and WSL 1 refuse some of these options. The client works without them: see `silence.rs`.
+/// Systems such as Wine and WSL 1 refuse some of these options. The client works without them: see
+/// `silence.rs`.
 fn tune(stream: &TcpStream, timeouts: Timeouts) {
     let _ = stream.set_nodelay(true);
     let socket = SockRef::from(stream);

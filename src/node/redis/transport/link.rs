@@ -24,7 +24,8 @@ pub(crate) struct Link {
     pub(crate) connection: Connection,
     /// `None` for a Unix socket.
     pub(super) route: Option<Route>,
-    /// The only way in which the Redis user may call scripts: by hash or with their text. `None` if both are allowed.
+    /// The only way in which the Redis user may call scripts: by hash or with their text. `None` if both are
+    /// allowed.
     pub(crate) only_call: Option<ScriptCall>,
     /// The server reports when watched keys change.
     pub(crate) tracks_keys: bool,
@@ -44,8 +45,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// After a slow handshake, checks that the host name still leads to this server. A stall can cause a failover that moves the name,
-    /// and the former master can still accept writes when it continues.
+    /// After a slow handshake, checks that the host name still leads to this server. A stall can cause a
+    /// failover that moves the name, and the former master can still accept writes when it continues.
     pub(crate) async fn confirm_route(&mut self, timeouts: Timeouts) -> Result<(), HandshakeError> {
         let Some(route) = self.route.filter(|route| route.found_at.elapsed() > timeouts.connect) else {
             return Ok(());
@@ -65,7 +66,8 @@ impl Link {
         self.route.is_some_and(|route| !route.address.ip().to_canonical().is_loopback())
     }
 
-    /// Returns what the client may do with the wait list of a key. `channel` is the one on which it is notified.
+    /// Returns what the client may do with the wait list of a key. `channel` is the one on which it is
+    /// notified.
     pub(crate) fn wait_list_access<'a>(&self, key: &Key, channel: &'a str) -> WaitListAccess<'a> {
         match self.notifies {
             _ if !self.may_use_wait_lists
@@ -85,14 +87,16 @@ impl Link {
         }
     }
 
-    /// Returns what tells this server from others: its `run_id`, or else the address that its Redis Cluster has named.
+    /// Returns what tells this server from others: its `run_id`, or else the address that its Redis Cluster
+    /// has named.
     pub(crate) fn server_id(&self) -> Option<String> {
         let address = || self.target.cluster_part().map(|_| self.target.address().to_string());
         self.info.run_id.clone().or_else(address)
     }
 
-    /// Returns for how long clients have known that this server was promoted. The first client that asks this starts the time, and
-    /// stores it on the server. Returns `None` if there is no usable answer, for example because the user has no ACL permission for the key.
+    /// Returns for how long clients have known that this server was promoted. The first client that asks this
+    /// starts the time, and stores it on the server. Returns `None` if there is no usable answer, for example
+    /// because the user has no ACL permission for the key.
     pub(crate) async fn ask_for_promotion(
         &mut self,
         notifications: &Notifications,

@@ -24,7 +24,8 @@ pub(crate) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Co
 
 /// Returns whether the server replies to a script on a new connection, even with an error.
 ///
-/// `CLIENT PAUSE WRITE` answers the login, but holds back scripts. A forbidden command is refused at once, so this sends both forms.
+/// `CLIENT PAUSE WRITE` answers the login, but holds back scripts. A forbidden command is refused at once, so
+/// this sends both forms.
 pub(crate) async fn probe(node: &NodeContext, server: &Target) -> bool {
     let timeouts = node.timeouts;
     let login = node.wait_for_login(server.with_current_login(timeouts.hard_limit()));
@@ -45,8 +46,8 @@ pub(super) struct LoggedIn {
     pub(super) replies: Vec<Wire>,
 }
 
-/// Connects and logs in, with RESP3 if possible. `questions` is told whether the connection has RESP3. They also run if the login fails, so
-/// they must change no data.
+/// Connects and logs in, with RESP3 if possible. `questions` is told whether the connection has RESP3. They
+/// also run if the login fails, so they must change no data.
 pub(super) async fn negotiate(
     target: &Target,
     timeouts: Timeouts,
@@ -91,7 +92,8 @@ async fn log_in(
             return Err(not_logged_in(error, says_hello && index == 0, target));
         }
     }
-    // Check this after the replies: a server with too many clients sends an error, and then closes the connection.
+    // Check this after the replies: a server with too many clients sends an error, and then closes the
+    // connection.
     match asked? {
         Err(HandshakeError::Closed(_)) => return Err(HandshakeError::Because(CLOSED.to_owned())),
         asked => asked?,
@@ -102,8 +104,8 @@ async fn log_in(
 }
 
 fn not_logged_in(error: &ServerError, is_hello: bool, target: &Target) -> HandshakeError {
-    // For an unknown command, the server repeats the first part of the arguments, which can end within the password.
-    // `printable` hides only the whole password.
+    // For an unknown command, the server repeats the first part of the arguments, which can end within the
+    // password. `printable` hides only the whole password.
     let details = error.details().unwrap_or_default().split(", with args").next().unwrap_or_default();
     let has_password = target.info().redis_settings().password().is_some();
     match error.code() {

@@ -45,9 +45,9 @@ impl From<BadReply> for HandshakeError {
     }
 }
 
-/// Sends the questions and waits for all replies. Ignores notifications and changes of watched keys: after the handshake,
-/// every waiter of this client asks again, and every watched key is read again. Other clients ask by themselves at least
-/// once per second.
+/// Sends the questions and waits for all replies. Ignores notifications and changes of watched keys: after
+/// the handshake, every waiter of this client asks again, and every watched key is read again. Other clients
+/// ask by themselves at least once per second.
 pub(crate) async fn ask(
     connection: &mut Connection,
     questions: &Pipeline,

@@ -54,8 +54,8 @@ impl Tls {
         Ok(Tls { host: named, ..self.clone() })
     }
 
-    /// Lets the certificates of other hosts contain the name of this one instead of their own. Some clusters announce IP addresses, but
-    /// their certificates only contain the host name that users configure.
+    /// Lets the certificates of other hosts contain the name of this one instead of their own. Some clusters
+    /// announce IP addresses, but their certificates only contain the host name that users configure.
     pub(crate) fn for_all_members(self) -> Tls {
         Tls { configured_name: Some(self.host.clone()), ..self }
     }
@@ -95,8 +95,8 @@ impl ClientPem {
 /// Ignores the default provider of the process, so that the client works the same with any, or none.
 #[cfg(feature = "tls")]
 fn provider() -> Option<Arc<CryptoProvider>> {
-    // rustls 0.23.48 deprecates this one because it has no post-quantum key exchange. Its alternative, aws-lc-rs, is a much
-    // larger C library, and needs more build tools on some platforms.
+    // rustls 0.23.48 deprecates this one because it has no post-quantum key exchange. Its alternative,
+    // aws-lc-rs, is a much larger C library, and needs more build tools on some platforms.
     #[allow(deprecated)]
     Some(Arc::new(tokio_rustls::rustls::crypto::ring::default_provider()))
 }
@@ -153,7 +153,8 @@ fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     (!certificates.is_empty()).then_some(certificates)
 }
 
-/// Creates an error that shows nothing of the PEM, because the user may have passed the private key by mistake.
+/// Creates an error that shows nothing of the PEM, because the user may have passed the private key by
+/// mistake.
 fn refused(field: &'static str, pem: &[u8], address: &str, bound: fmt::Arguments<'_>) -> SettingsError {
     SettingsError::new(field, format!("{} bytes for {address}", pem.len()), bound)
 }

@@ -1,4 +1,5 @@
-//! The servers that know the master of a node: Sentinels, or members of a Redis Cluster. Asks each of them again and again.
+//! The servers that know the master of a node: Sentinels, or members of a Redis Cluster. Asks each of them
+//! again and again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -29,11 +30,12 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// After this time without enough confirmations, a client ignores the replies of its server.
 pub(crate) const CONFIRMED_FOR: Duration = Duration::from_millis(1_500);
 
-/// How long a server must have been the master before a client uses it. By then, all clients have left the former master.
+/// How long a server must have been the master before a client uses it. By then, all clients have left the
+/// former master.
 pub(crate) const SETTLED: Duration = Duration::from_secs(2);
 
-/// How long a client uses the masters of a cluster that a member has listed. In between, it only asks for the master of its slot,
-/// which takes the member much less time.
+/// How long a client uses the masters of a cluster that a member has listed. In between, it only asks for the
+/// master of its slot, which takes the member much less time.
 const LIST_LASTS: Duration = Duration::from_secs(10);
 
 /// The servers that know the master: those in the address of the node, and those that they name.
@@ -50,7 +52,8 @@ pub(crate) struct Group {
     pub(crate) unheard: BTreeSet<String>,
     /// Why a server did not answer, by its address.
     failures: BTreeMap<String, String>,
-    /// The latest answer of each server, by its id, with the address that was asked. One Sentinel can have several addresses.
+    /// The latest answer of each server, by its id, with the address that was asked. One Sentinel can have
+    /// several addresses.
     answers: BTreeMap<String, (String, Answer)>,
     /// The size in the latest answer, for errors. A slow attempt outlasts the answers.
     last_size: usize,
@@ -62,8 +65,8 @@ pub(crate) struct Group {
 struct DirectoryServer {
     target: Target,
     address: String,
-    /// It is in the address of the node. Such a Sentinel is asked again after each failure. Other servers are only asked again if
-    /// one of the group still knows them.
+    /// It is in the address of the node. Such a Sentinel is asked again after each failure. Other servers are
+    /// only asked again if one of the group still knows them.
     is_configured: bool,
     connection: Option<Connection>,
     /// The last list of masters from this member of a cluster.
@@ -86,7 +89,8 @@ struct Answer {
     master: Address,
     /// Whether the answer counts as a confirmation. In a cluster, only those of other masters do.
     can_confirm: bool,
-    /// For how long this Sentinel has named this master. Zero during a failover. In a cluster, the master itself is asked for this.
+    /// For how long this Sentinel has named this master. Zero during a failover. In a cluster, the master
+    /// itself is asked for this.
     age: Duration,
     /// Why new clients do not use this master.
     doubt: &'static str,
@@ -192,8 +196,8 @@ impl Group {
         lock(&part.known_masters).iter().any(|(_, known)| known.to_string() == address)
     }
 
-    /// Returns `false` if this server need not be asked again: it cannot confirm the master, or it is already asked at another
-    /// address.
+    /// Returns `false` if this server need not be asked again: it cannot confirm the master, or it is already
+    /// asked at another address.
     fn process(&mut self, server: &DirectoryServer, mut answer: Answer) -> bool {
         let known = self.answers.get(&answer.id);
         if !server.is_configured && known.is_some_and(|(address, _)| *address != server.address) {
@@ -250,7 +254,8 @@ impl Group {
     pub(crate) fn settled_master(&self) -> Option<(Address, Promotion)> {
         self.answers.values().find_map(|(_, Answer { master, .. })| {
             let age = self.of_needed(master, |answer| answer.age)?.checked_sub(SETTLED)?;
-            // At least one Sentinel of each majority knows the last failover. One that is replacing this master already reports the next number.
+            // At least one Sentinel of each majority knows the last failover. One that is replacing this
+            // master already reports the next number.
             let is_settled = |answer: &Answer| answer.master == *master && answer.age >= SETTLED;
             let answers = self.answers.values().filter(|(_, answer)| is_settled(answer));
             let epoch = answers.map(|(_, answer)| answer.epoch).max()?;
@@ -292,7 +297,8 @@ fn needed_masters(masters: usize) -> usize {
 
 impl DirectoryServer {
     async fn ask(&mut self, lookup: &Lookup, key: &[u8], timeouts: Timeouts) -> Result<Answer, String> {
-        // A distant server needs more than the node timeout. There is still time to replace a half-open connection.
+        // A distant server needs more than the node timeout. There is still time to replace a half-open
+        // connection.
         let patience = timeouts.within(timeouts.node.max(INTERVAL));
         if let Some(mut connection) = self.connection.take()
             && let Ok(answer) = self.ask_on(&mut connection, lookup, key, patience).await
@@ -360,7 +366,8 @@ async fn ask_member(
         let reason = format!("no server has the hash slot {} of the Redis Cluster", part.tag.slot());
         return Err(HandshakeError::Because(reason));
     };
-    // All of them, although half are enough: any of them can fail, and a silent one is noticed too late to replace it.
+    // All of them, although half are enough: any of them can fail, and a silent one is noticed too late to
+    // replace it.
     let others = masters.iter().filter(|other| other.id != master.id);
     let others: Vec<_> = others.map(|other| (other.id.clone(), other.address.clone())).collect();
     let mut known = lock(&part.known_masters);
