@@ -43,6 +43,12 @@ impl Report {
         }
     }
 
+    /// Returns whether nodes have refused the command, and the other failures alone would leave a quorum.
+    pub(crate) fn is_blocked_by_refusals(&self) -> bool {
+        let refused = self.count(|answer| matches!(answer.reply, Answer::Unknown(Unknown::Refused(_))));
+        refused > 0 && self.unknown() - refused <= self.quorum.tolerated_failures()
+    }
+
     /// Adds to each node that cannot vote yet why this is so.
     pub(crate) fn explain_waits(&mut self, why: impl Fn(NodeIndex) -> Option<Arc<str>>) {
         for index in 0..self.nodes.len() {

@@ -446,3 +446,52 @@ async fn hold_at_least_of_a_writer_does_not_keep_its_gate() {
     writer.run(async |_| ()).await.expect("free");
     assert_eq!(nodes.keys(0), ["redlock:a"]);
 }
+
+/// Without `TIME`, a server refuses only the script of the readers, as Redis 6.0 does.
+#[tokio::test]
+async fn refused_reader_pauses_and_lets_writers_through() {
+    for nodes in [1, 3] {
+        let mut cluster = Cluster::start(nodes).await;
+        cluster.servers[0].restart_empty_with(&["--rename-command", "TIME", ""]).await;
+        // Of three nodes, one refuses, one is down, and one works.
+        if let Some(second) = cluster.servers.get_mut(1) {
+            second.kill();
+        }
+        let (reading, writing) = (cluster.redlock().await, cluster.redlock().await);
+        let server = &cluster.servers[0];
+        let begin = Instant::now();
+        let reader = tokio::spawn(reading.rwlock("a").read().wait_forever().acquire());
+        // Each connect, and each attempt of a reader, calls this once.
+        until("some attempts", async || server.calls("zadd").await >= 5).await;
+        let writer = promptly(writing.rwlock("a").write().wait_forever().acquire()).await.expect("free");
+        let attempts = server.calls("zadd").await;
+        assert!(attempts < 20 + 5 * begin.elapsed().as_secs(), "{attempts} in {:?}", begin.elapsed());
+        promptly(writer.release()).await.expect("held");
+
+        if let Some(second) = cluster.servers.get_mut(1) {
+            second.restart_empty().await;
+            drop(promptly(reader).await.expect("no panic").expect("two nodes accept readers"));
+        }
+    }
+}
+
+/// The reader has the gate, and waits for a mutex. The node becomes silent at each step after its release.
+#[tokio::test(start_paused = true)]
+async fn reader_keeps_its_turn_while_the_nodes_are_silent() {
+    for moment in (5..80).step_by(10) {
+        let nodes = MemoryNodes::seeded(1, moment);
+        nodes.delay(0, Duration::from_millis(10));
+        let holder = nodes.redlock().mutex("a").acquire().await.expect("free");
+        let reader = tokio::spawn(nodes.redlock().rwlock("a").read().acquire());
+        sleep(Duration::from_millis(200)).await;
+        let writer = tokio::spawn(nodes.redlock().rwlock("a").write().acquire());
+        sleep(Duration::from_millis(200)).await;
+        drop(holder);
+        sleep(Duration::from_millis(moment)).await;
+        nodes.stall(0);
+        sleep(Duration::from_secs(3)).await;
+        nodes.start(0);
+        let _guard = reader.await.expect("no panic").expect("it was first");
+        assert!(!writer.is_finished(), "{moment} ms");
+    }
+}
