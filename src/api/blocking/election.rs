@@ -79,6 +79,8 @@ impl Election {
     /// Leads once, if [`try_campaign`](Election::try_campaign) elects this process. Otherwise returns `None`,
     /// even if nobody leads.
     ///
+    /// Use the result: `?;` drops both the `None` and an error that `lead` has returned.
+    ///
     /// # Errors
     ///
     /// See [`RunError`]. `Lost` is returned after `lead` has ended, if it has seen the loss, or the lease was
@@ -112,6 +114,9 @@ impl Election {
 
     /// Becomes the leader without waiting. Returns `None` if there is a leader, or if the keys of a former
     /// one have not expired yet.
+    ///
+    /// **`?` alone does not show that this process leads,** because `None` is no error. Write
+    /// `let Some(leadership) = election.try_campaign()? else { … };`.
     ///
     /// # Errors
     ///

@@ -90,7 +90,7 @@ pub enum LeaderChange {
     /// This candidate leads now, or the leader has published a string, even the same one again.
     Leader(Leader),
     /// There is no leader whose term the nodes have stored, or too few nodes have answered until the end of
-    /// the last known lease.
+    /// the last known lease. If nodes keep refusing the observer, a warning in the log says why.
     NoLeader,
 }
 
@@ -160,7 +160,7 @@ impl Observer {
                 }
                 Reading::Nobody => {
                     self.look_at = now + self.rest;
-                    self.rest = (self.rest * 2).min(self.poll_interval).max(SOONEST.min(self.poll_interval));
+                    self.rest = self.rest.saturating_mul(2).max(SOONEST).min(self.poll_interval);
                     self.over_at = Instant::NEVER;
                     None
                 }

@@ -325,3 +325,18 @@ async fn shutdown_ends_campaigns_and_leaderships() {
     drop(leadership);
     nodes.assert_nothing_left();
 }
+
+/// The nodes do not report an eviction, so only the replies to `proclaim` show the loss.
+#[tokio::test(start_paused = true)]
+async fn run_campaigns_again_after_proclaim_has_returned_lost() {
+    let (nodes, terms) = (MemoryNodes::new(3), AtomicU32::new(0));
+    let leading = candidate(&nodes.redlock(), "a").run(async |leader| {
+        if terms.fetch_add(1, Ordering::Relaxed) == 0 {
+            sleep(ms(500)).await;
+            (0..3).for_each(|node| nodes.evict(node, "job"));
+        }
+        leader.proclaim("ready").await
+    });
+    leading.await.expect("elected").expect("the second term is not lost");
+    assert_eq!(terms.into_inner(), 2);
+}

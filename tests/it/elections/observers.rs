@@ -314,3 +314,32 @@ async fn leader_is_reported_while_a_majority_has_its_record() {
     let error = leadership.proclaim(long).await.expect_err("too long");
     assert_eq!(error.to_string(), "proclaim is \"4097 bytes\", but must be at most 4096 bytes");
 }
+
+#[tokio::test(start_paused = true)]
+async fn unpolled_proclaim_blocks_no_later_publication() {
+    let nodes = crate::common::slow_nodes();
+    let leadership = candidate(&nodes.redlock(), "a").campaign().await.expect("no other candidate");
+    let election = looking(&nodes.redlock());
+    let text = async || election.leader().await.expect("a quorum").expect("a leader").proclaimed().to_owned();
+    let mut unpolled = Box::pin(leadership.proclaim("step 1"));
+    assert!(futures::poll!(&mut unpolled).is_pending());
+    sleep(3 * LEASE).await;
+    assert_eq!(text().await, "step 1");
+    promptly(leadership.proclaim("draining")).await.expect("it leads");
+    unpolled.await.expect("it was stored");
+    assert_eq!(text().await, "draining");
+}
+
+/// Each wake-up without a leader doubles the pause.
+#[tokio::test(start_paused = true)]
+async fn observer_with_the_longest_poll_interval_does_not_panic() {
+    let election = looking(&MemoryNodes::new(1).redlock()).poll_interval(Duration::MAX);
+    let mut observer = election.observe().expect("valid settings");
+    assert_eq!(observer.changed().await, LeaderChange::NoLeader);
+    for _ in 0..100 {
+        election.force_release().await.expect("a quorum");
+        timeout(ms(100), observer.changed()).await.expect_err("nothing changes");
+    }
+    let _leadership = election.campaign().await.expect("no other candidate");
+    assert!(matches!(promptly(observer.changed()).await, LeaderChange::Leader(_)));
+}
