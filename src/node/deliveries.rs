@@ -57,7 +57,7 @@ impl Deliveries {
     }
 }
 
-/// Also after a panic, for example in a log subscriber.
+/// Also after a panic, for example in a waker.
 struct EndOfLoop;
 
 impl Drop for EndOfLoop {

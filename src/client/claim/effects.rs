@@ -1,5 +1,5 @@
 //! What follows an update of a claim, after the unlock. A log subscriber and a metrics recorder are user
-//! code: they may block, or use this client. And a delivery locks a claim, maybe this one.
+//! code, which may use this client. And a delivery locks a claim, maybe this one.
 
 use std::sync::atomic::Ordering;
 

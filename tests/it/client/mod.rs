@@ -16,6 +16,7 @@ mod memory_address;
 mod monitoring;
 mod own_thread;
 mod own_thread_rollback;
+mod panics;
 mod program_exit;
 #[cfg(feature = "redis-rs")]
 mod redis_rs;
