@@ -17,6 +17,8 @@ use crate::protocol::wire::Key;
 pub(crate) enum Cause {
     /// A caller of this client holds the lock, or has just passed it to the next one.
     LocalHolder,
+    /// A caller of this client was stopped, and its lock is left to expire.
+    Expiring,
     /// What the nodes have answered last.
     Nodes(Arc<AcquireFailure>),
 }
@@ -31,6 +33,7 @@ impl Cause {
     pub(crate) fn into_error(self, key: &Key, now: Instant) -> AcquireError {
         match self {
             Cause::LocalHolder => AcquireError::Held(Box::new(Held::locally(key))),
+            Cause::Expiring => AcquireError::Held(Box::new(Held::expiring(key))),
             Cause::Nodes(failure) => AcquireError::of(Arc::unwrap_or_clone(failure), key, now),
         }
     }

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use harness::rewriter::Rewriter;
 use harness::{Cluster, LONG_TTL, PROMPT, soon, until};
 use redlock_quorum::{AnyLock, Redlock};
 use tokio::task::spawn_blocking;
@@ -52,25 +53,61 @@ async fn outage_that_outlasts_the_holder_runs_the_program() {
     assert_eq!(end, (Some(0), "ran\n".to_owned()));
 }
 
-/// The server shows the locks of the job, but not its record.
+/// The server then shows the locks of a job, but not its record.
+const FORBID_RECORDS: &str = "ACL SETUSER default resetkeys ~redlock:* ~redlock#wait*";
+
+async fn run_job(cluster: &Cluster, options: &str) -> (i32, String) {
+    let line = format!("once a --slot 1 --ttl 8s --if-unreachable run {options} -- echo ran");
+    let (code, output, _) = run(cluster, &line.split_whitespace().collect::<Vec<_>>()).await;
+    (code, output)
+}
+
+/// Lets the command take a missing ACL permission for a temporary refusal.
+async fn with_temporary_refusals(cluster: &Cluster) -> Rewriter {
+    let server = &cluster.servers[0];
+    let service = Rewriter::before(server, &[("-NOPERM", "-BUSY")]).await;
+    let settings = format!("nodes = {:?}\nacquire_timeout = \"8s\"\n", service.address());
+    std::fs::write(server.directory().join("redlock.toml"), settings).expect("a file");
+    service
+}
+
+#[tokio::test]
+async fn job_with_a_forbidden_record_does_not_run_without_a_lock() {
+    let cluster = Cluster::start(1).await;
+    cluster.servers[0].type_in::<()>(FORBID_RECORDS).await;
+    assert_eq!(run_job(&cluster, "").await, (125, String::new()));
+}
+
 #[tokio::test]
 async fn job_with_an_unreadable_record_runs_only_without_a_holder() {
     let cases = [
-        ("once:a:1", "", 0, ""),
-        ("once:a", "--no-overlap", 0, ""),
-        ("once:a", "--no-overlap --wait", 75, ""),
+        ("once:a:1", "", ""),
+        ("once:a", "--no-overlap", ""),
         // Its own lock is no conflict.
-        ("once:a", "", 0, "ran\n"),
+        ("once:a", "", "ran\n"),
     ];
-    let ends = join_all(cases.map(async |(held, options, ..)| {
+    let ends = join_all(cases.map(async |(held, options, _)| {
         let cluster = Cluster::start(1).await;
+        let _service = with_temporary_refusals(&cluster).await;
         let _guard = cluster.redlock().await.mutex(held).await.expect("free");
-        cluster.servers[0].type_in::<()>("ACL SETUSER default resetkeys ~redlock:* ~redlock#wait*").await;
-        let line = format!("once a --slot 1 --ttl 8s --if-unreachable run {options} -- echo ran");
-        let (code, output, _) = run(&cluster, &line.split_whitespace().collect::<Vec<_>>()).await;
-        (code, output)
+        cluster.servers[0].type_in::<()>(FORBID_RECORDS).await;
+        run_job(&cluster, options).await
     }));
-    assert_eq!(ends.await, cases.map(|(.., code, output)| (code, output.to_owned())));
+    assert_eq!(ends.await, cases.map(|(.., output)| (0, output.to_owned())));
+}
+
+#[tokio::test]
+async fn unwritable_record_after_a_wait_for_a_holder_is_a_conflict() {
+    let cluster = Cluster::start(1).await;
+    let _service = with_temporary_refusals(&cluster).await;
+    let guard = cluster.redlock().await.mutex("once:a").await.expect("free");
+    let (end, ()) = tokio::join!(run_job(&cluster, "--no-overlap --wait --at-most-once"), async {
+        until("the command waits", async || cluster.servers[0].type_in("EXISTS redlock#wait:once:a").await)
+            .await;
+        cluster.servers[0].type_in::<()>(FORBID_RECORDS).await;
+        guard.release().await.expect("held");
+    });
+    assert_eq!(end, (75, String::new()));
 }
 
 #[tokio::test]

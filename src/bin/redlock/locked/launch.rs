@@ -41,7 +41,8 @@ pub(crate) struct ProgramOptions {
     #[arg(long, value_name = "WHOM", value_enum, default_value_t = ForwardTo::Group)]
     forward_to: ForwardTo,
     /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of
-    /// the wait. It does not run beside a holder that was just seen
+    /// the wait. It does not run beside a holder that was just seen, or if the servers refuse the lock or the
+    /// record of a job for good
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = IfUnreachable::Fail)]
     if_unreachable: IfUnreachable,
     /// Print who holds the lock, how long the wait was, why the program does not run, and how a server can
