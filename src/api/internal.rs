@@ -11,12 +11,13 @@ pub use crate::api::diagnose::stored_settings::{SettingsComparison, StoredSettin
 use crate::api::diagnose::{Finding, NodeDiagnosis};
 use crate::api::lock::handle::LockHandle;
 pub use crate::api::once::name::{parse_job_lock, parse_slot_lock};
-use crate::api::once::{name as job_name, slot};
+use crate::api::once::{JobStatus, name as job_name, slot};
 use crate::api::redlock::Redlock;
 use crate::client::kinds::semaphore::Permits;
 use crate::config::{duration, names};
 use crate::error::ConnectError;
 pub use crate::protocol::readers::{READER_AT_GATE, READERS_AS_HOLDER, WRITER_AT_GATE};
+use crate::protocol::report::{NodeReport, Report};
 pub use crate::protocol::settings::MAX_PERMITS;
 use crate::protocol::settings::{DEFAULT_NAMESPACE, Renewal};
 pub use crate::protocol::text::printable;
@@ -55,6 +56,12 @@ pub async fn notice_new_servers(redlock: &Redlock) -> Duration {
 /// Whether too few nodes have confirmed the release of this lock, or of one in its set.
 pub fn is_release_unconfirmed(lock: &LockHandle) -> bool {
     lock.locks().any(|lock| lock.is_release_unconfirmed())
+}
+
+/// Returns the replies if a node has not shown whether it has the record of this job. A node that cannot vote
+/// yet does show it.
+pub fn unread_record(status: &JobStatus) -> Option<&Report> {
+    status.report.nodes().iter().any(NodeReport::has_failed).then_some(&status.report)
 }
 
 /// How this server can lose a held lock: the findings of which the library warns in its log.

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::api::lock::inspect::Inspection;
 use crate::error::InspectError;
 use crate::protocol::once::{Record, is_not_done};
+use crate::protocol::report::Report;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::text::printable;
@@ -18,6 +19,9 @@ pub struct JobStatus {
     lock_name: String,
     record: Option<Record>,
     lock: Inspection,
+    /// The replies about the record.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(crate) report: Report,
 }
 
 impl JobStatus {
@@ -31,7 +35,7 @@ impl JobStatus {
         if record.is_none() && !is_not_done(round, config.quorum.majority()) {
             return Err(InspectError::NoQuorum(Box::new(round.report(config))));
         }
-        Ok(JobStatus { lock_name, record, lock })
+        Ok(JobStatus { lock_name, record, lock, report: round.report(config) })
     }
 
     /// Whether a node has shown a record that the slot is done. [`run`](crate::OnceJob::run) skips the slot

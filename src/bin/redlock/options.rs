@@ -96,7 +96,8 @@ pub(crate) enum Verb {
     /// again
     Release {
         /// The name of the lock. For a job or a permit, 'redlock status NAME' shows it. Exits with 0 also if
-        /// there is nothing to delete
+        /// there is nothing to delete, but with 125 if a server that does not answer may have the record of
+        /// the job
         #[arg(required_unless_present = "escaped", conflicts_with = "escaped")]
         name: Option<OsString>,
         #[arg(long, value_name = "NAME", value_parser = escaped_name, help = ESCAPED_HELP)]
@@ -152,8 +153,8 @@ const ESCAPED_HELP: &str =
 
 const LIST_HELP: &str = "\
 'redlock status NAME' shows the details of a lock, and 'redlock release NAME' deletes it.
-rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A release of NAME deletes both;
-one of rwlock:NAME only lets the next waiter go on.
+rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A release of NAME deletes both.
+A writer that waits keeps readers out even after a release of rwlock:NAME: stop its process instead.
 A lock with 'no majority seen' can still be held: its other keys may be on a server that is down.
 The list is not a snapshot. It can miss a lock that begins or ends meanwhile.
 The Redis user needs the ACL permission +scan. Exits with 125 if too few servers answer.";

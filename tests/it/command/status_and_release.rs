@@ -146,3 +146,36 @@ async fn release_spares_a_successor_that_came_during_the_question() {
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && error.contains("nothing is deleted"), "{error}");
 }
+
+#[tokio::test]
+async fn release_of_a_slot_names_the_shared_lock_and_keeps_it() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.redlock().await;
+    let _slot = client.mutex("once:import:may").acquire().await.expect("free");
+    let shared = client.mutex("once:import").acquire().await.expect("free");
+    let release = ["release", "once:import:may", "--yes"];
+    for result in ["is deleted", "nothing to delete"] {
+        let (code, output, _) = run(&cluster, &release).await;
+        assert!(code == 0 && output.contains(result), "{output}");
+        assert!(output.contains("skipped") && output.contains("redlock release once:import"), "{output}");
+    }
+    shared.release().await.expect("it was not deleted");
+    let (code, output, _) = run(&cluster, &release).await;
+    assert!(code == 0 && !output.contains("skipped"), "{output}");
+}
+
+#[tokio::test]
+async fn release_of_a_slot_fails_if_a_server_may_have_its_record() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.servers[2].kill();
+    let (code, output, error) = run(&cluster, &["release", "once:backfill:v42", "--yes"]).await;
+    assert!(code == 125 && !output.contains("nothing to delete"), "{output}{error}");
+    assert!(
+        error.contains("may have the record") && error.contains(&cluster.servers[2].address()),
+        "{error}"
+    );
+    for lock in ["backfill", "once:backfill"] {
+        let (code, output, error) = run(&cluster, &["release", lock, "--yes"]).await;
+        assert!(code == 0 && output.contains("nothing to delete"), "{output}{error}");
+    }
+}

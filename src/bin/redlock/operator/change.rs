@@ -5,8 +5,10 @@ use std::io::{BufRead, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
-use redlock_quorum::Redlock;
-use redlock_quorum::internal::{SettingsComparison, StoredSettings, compare_settings, printable};
+use redlock_quorum::internal::{
+    SettingsComparison, StoredSettings, compare_settings, parse_slot_lock, printable, unread_record,
+};
+use redlock_quorum::{JobStatus, Redlock};
 
 use crate::exit::CommandError;
 use crate::gate::Gate;
@@ -25,17 +27,24 @@ pub(crate) async fn release(
     let shown = printable(&name.to_string_lossy());
     let job = name.to_str().and_then(|name| job_of(redlock, name));
     let found = mutex.inspect().await?;
-    let is_done = match &job {
+    let status = match &job {
         Some(job) => {
             let status = job.inspect().await?;
             print(format_args!("{shown}: {status}"));
-            status.is_done()
+            Some(status)
         }
-        None => false,
+        None => None,
     };
+    let is_done = status.as_ref().is_some_and(JobStatus::is_done);
     let is_locked = found.holder().is_some() || found.value().is_some();
     let gate = Gate::find(redlock, name.as_bytes()).await;
     if !is_locked && !is_done && gate.is_none() {
+        if let Some(report) = status.as_ref().and_then(unread_record) {
+            return Err(CommandError(format!(
+                "a server that could not be read may have the record of {shown}, and one record is enough to \
+                 skip the job: try again when all servers answer; {report}"
+            )));
+        }
         print(format_args!("{shown}: nothing to delete, because no lock has exactly this name"));
         if job.is_none() {
             let related = Related::find(redlock, Candidate::all(name.as_bytes())).await;
@@ -44,6 +53,7 @@ pub(crate) async fn release(
                 print(related::hint(name.as_bytes(), connection));
             }
         }
+        explain_shared_lock(redlock, connection, name).await;
         return Ok(ExitCode::SUCCESS);
     }
     if is_locked || !is_done {
@@ -85,7 +95,21 @@ pub(crate) async fn release(
         job.forget().await?;
         print(format_args!("{shown} can run again"));
     }
+    explain_shared_lock(redlock, connection, name).await;
     Ok(ExitCode::SUCCESS)
+}
+
+/// If `name` is a slot, shows the lock that all slots of its job share. `release` must not delete that lock,
+/// because it can belong to the run of another slot.
+async fn explain_shared_lock(redlock: &Redlock, connection: &ConnectionOptions, name: &OsStr) {
+    let Some((job, _)) = name.to_str().and_then(parse_slot_lock) else { return };
+    if let Some(shared) = Related::find(redlock, vec![Candidate::job(&job)]).await.first() {
+        print(shared.in_words(connection));
+        print(
+            "While that lock is held, starts with --no-overlap are skipped, unless they have --wait. It can \
+             belong to the run of another slot. If its run was stopped, it expires within a ttl.",
+        );
+    }
 }
 
 pub(crate) async fn bootstrap(redlock: &Redlock, yes: bool) -> Result<ExitCode, CommandError> {
