@@ -98,7 +98,7 @@ pub enum Refusal {
     NoAuth,
     /// The user has no permission for this command or key.
     NoPermission(Cause),
-    /// The key does not contain a string.
+    /// The key has the wrong type, or a helper key has, such as that of the readers.
     WrongType,
     /// The server does not know the script.
     NoScript,
@@ -184,7 +184,9 @@ impl Refusal {
             Refusal::NoPermission(_) => {
                 "grant the ACL permissions listed in docs/servers.md, or those that ACL LOG shows as denied"
             }
-            Refusal::WrongType => "delete the key or use another name",
+            Refusal::WrongType => {
+                "delete the key that has it (see docs/operations.md#keys), or use another name"
+            }
             Refusal::NoScript => {
                 "grant +eval and +script|load, or keep a client with these ACL permissions connected"
             }
@@ -255,7 +257,7 @@ impl fmt::Display for Refusal {
             Refusal::NoAuth => "NOAUTH: not authenticated",
             Refusal::NoPermission(None) => "NOPERM: no permission",
             Refusal::NoPermission(Some(text)) => return write!(f, "NOPERM: {text}"),
-            Refusal::WrongType => "WRONGTYPE: the key is not a string",
+            Refusal::WrongType => "WRONGTYPE: the key, or one of its helper keys, has the wrong type",
             Refusal::NoScript => "NOSCRIPT: the scripts of this client are not loaded",
             Refusal::OtherRules(Some(settings)) => {
                 return write!(f, "OTHERRULES: other clients use other nodes or another max_ttl: {settings}");

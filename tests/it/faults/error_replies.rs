@@ -376,3 +376,11 @@ async fn server_reply_with_the_password_is_shown_without_it() {
     let error = promptly(Redlock::connect(address)).await.expect_err("no server can be in this mode");
     assert!(error.to_string().contains("is in ***\\u{1b}[2J mode"), "{error}");
 }
+
+#[tokio::test]
+async fn helper_key_of_another_type_is_named_as_a_cause() {
+    let cluster = Cluster::start(1).await;
+    type_into(&cluster.servers, &["LPUSH redlock#readers:job x"]).await;
+    let message = refused_at_once(cluster.redlock().await.rwlock("job").read().acquire()).await;
+    assert!(message.contains("WRONGTYPE") && message.contains("helper key"), "{message}");
+}
