@@ -14,19 +14,20 @@ macro_rules! locks {
         #[derive(Clone)]
         #[must_use = "this does not acquire the lock: call `acquire` or `run`"]
         pub struct $Lock {
-            pub(crate) lock: crate::$Lock,
+            /// Not named `lock`: for a user's `mutex.lock()`, the compiler would point to this field.
+            pub(crate) inner: crate::$Lock,
             pub(crate) thread: Arc<BackgroundThread>,
         }
 
         impl $Lock {
             pub(crate) fn edit(self, change: impl Fn(&mut LockRequest)) -> Self {
-                $Lock { lock: self.lock.edit(change), ..self }
+                $Lock { inner: self.inner.edit(change), ..self }
             }
         }
 
         impl fmt::Debug for $Lock {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.lock.fmt(f)
+                self.inner.fmt(f)
             }
         }
     )+};
@@ -51,7 +52,7 @@ macro_rules! into_any_lock {
     ($($Lock:ident),+) => {$(
         impl From<$Lock> for AnyLock {
             fn from(lock: $Lock) -> Self {
-                AnyLock { lock: lock.lock.into(), thread: lock.thread }
+                AnyLock { inner: lock.inner.into(), thread: lock.thread }
             }
         }
     )+};

@@ -25,7 +25,7 @@ use crate::system::thread::BackgroundThread;
 #[derive(Clone)]
 #[must_use = "this does not acquire the lock: call `read` or `write`"]
 pub struct RwLock {
-    pub(super) lock: crate::RwLock,
+    pub(super) inner: crate::RwLock,
     pub(super) thread: Arc<BackgroundThread>,
 }
 
@@ -47,23 +47,23 @@ impl RwLock {
 
     /// The side of the readers. See [`RwLock::read`](crate::RwLock::read).
     pub fn reader(&self) -> Mutex {
-        Mutex { lock: self.lock.read(), thread: self.thread.clone() }
+        Mutex { inner: self.inner.read(), thread: self.thread.clone() }
     }
 
     /// The side of the writers. See [`RwLock::write`](crate::RwLock::write).
     pub fn writer(&self) -> Mutex {
-        Mutex { lock: self.lock.write(), thread: self.thread.clone() }
+        Mutex { inner: self.inner.write(), thread: self.thread.clone() }
     }
 
     /// The side of the writers, with a fencing token. See
     /// [`RwLock::fenced_write`](crate::RwLock::fenced_write).
     pub fn fenced_writer(&self) -> FencedMutex {
-        FencedMutex { lock: self.lock.fenced_write(), thread: self.thread.clone() }
+        FencedMutex { inner: self.inner.fenced_write(), thread: self.thread.clone() }
     }
 }
 
 impl fmt::Debug for RwLock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.lock.fmt(f)
+        self.inner.fmt(f)
     }
 }
