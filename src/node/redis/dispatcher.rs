@@ -26,6 +26,7 @@ use super::mailbox::{Abandoned, Mailbox};
 use super::pipeline::{
     CommandPipeline, CommandRequest, LOGGED_OUT, NodeRequest, Processed, ReplyReader, Sent,
 };
+use super::refusals::RefusalLog;
 use super::silence::{Silence, wait_until_dead};
 use super::state::ConnectionState;
 use super::transport::connection::BadReply;
@@ -73,6 +74,7 @@ pub(super) struct Dispatcher {
     /// `None` while disconnected.
     pipeline: Option<Box<CommandPipeline>>,
     session: Session,
+    refusals: RefusalLog,
     /// No `RedisNode` is left, so no more commands will come.
     abandoned: bool,
 }
@@ -83,7 +85,15 @@ impl Dispatcher {
         mailbox: Arc<Mailbox>,
         state: watch::Receiver<ConnectionState>,
     ) -> Self {
-        Dispatcher { node, mailbox, state, pipeline: None, session: Session::default(), abandoned: false }
+        Dispatcher {
+            node,
+            mailbox,
+            state,
+            pipeline: None,
+            session: Session::default(),
+            refusals: RefusalLog::default(),
+            abandoned: false,
+        }
     }
 
     /// Refuses commands until `what` completes. While releases are pending, the task continues, even if no
@@ -291,6 +301,7 @@ impl Dispatcher {
         let mut replies = ReplyReader {
             pipeline,
             session: &mut self.session,
+            refusals: &mut self.refusals,
             now: SystemClock.now(),
             votes_from: self.node.votes_from(),
             accepts_releases: false,

@@ -18,11 +18,17 @@ use crate::system::clock::{Clock, SystemClock};
 /// Only waits that are longer than this are logged.
 pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
 
+/// Limits the memory if each attempt to connect fails with another reason.
+const MAX_REASONS: usize = 16;
+
 /// The status of a node, as the log shows it.
 #[derive(Default)]
 pub(super) struct NodeLog {
     risks: Vec<Risk>,
     voting: Voting,
+    /// The logged reasons since the node was last connected, the newest first. They can alternate: for a
+    /// machine that is off, a timeout does so with "No route to host".
+    reasons: Vec<String>,
 }
 
 #[derive(Default)]
@@ -33,20 +39,29 @@ enum Voting {
     VotesAfter(Wait),
 }
 
-pub(super) fn connection(node: &str, before: &ConnectionState, after: &ConnectionState) {
-    monitoring::node_connected(node, after.is_up());
-    match (before, after) {
-        (ConnectionState::Connecting(_), ConnectionState::Up(_)) => debug!(node, "node connected"),
-        (_, ConnectionState::Up(_)) => info!(node, "node connected again"),
-        (ConnectionState::Down(before), ConnectionState::Down(reason)) if before == reason => {}
-        (ConnectionState::Unfit(before), ConnectionState::Unfit(reason)) if before == reason => {}
-        (_, ConnectionState::Down(reason)) => warn!(node, reason, "node is not connected"),
-        (_, ConnectionState::Unfit(reason)) => error!(node, reason, "node can never vote"),
-        (_, ConnectionState::Connecting(_)) => {}
-    }
-}
-
 impl NodeLog {
+    pub(super) fn connection(&mut self, node: &str, before: &ConnectionState, after: &ConnectionState) {
+        monitoring::node_connected(node, after.is_up());
+        match after {
+            ConnectionState::Up(_) => self.reasons.clear(),
+            ConnectionState::Down(reason) | ConnectionState::Unfit(reason) => {
+                if self.reasons.contains(reason) {
+                    return;
+                }
+                self.reasons.insert(0, reason.clone());
+                self.reasons.truncate(MAX_REASONS);
+            }
+            ConnectionState::Connecting(_) => {}
+        }
+        match (before, after) {
+            (ConnectionState::Connecting(_), ConnectionState::Up(_)) => debug!(node, "node connected"),
+            (_, ConnectionState::Up(_)) => info!(node, "node connected again"),
+            (_, ConnectionState::Down(reason)) => warn!(node, reason, "node is not connected"),
+            (_, ConnectionState::Unfit(reason)) => error!(node, reason, "node can never vote"),
+            (_, ConnectionState::Connecting(_)) => {}
+        }
+    }
+
     /// Reports the server of a new connection.
     pub(super) fn server(&mut self, node: &str, link: &Link) {
         let risks = Risk::all_of(link.info.contradicting_setting.as_deref(), Some(&link.info));
