@@ -83,15 +83,11 @@ items:
               livenessProbe:
                 exec: {command: [redis-cli, ping]}
                 timeoutSeconds: 5
-              # For `max_ttl` after its start, a server cannot vote for fenced locks, so Kubernetes must not stop another one.
-              # The probe checks the age of the server: an initial delay could pass during a repair of the log, and the
-              # kubelet keeps its count for `successThreshold` when a container crashes.
+              # A restarted server cannot vote for fenced locks at first, so Kubernetes must not stop another one.
+              # The script measures that time itself: an initial delay could pass while the log is repaired or loaded,
+              # and the kubelet keeps its count for `successThreshold` when a container crashes.
               readinessProbe:
-                exec:
-                  command:
-                    - sh
-                    - -c
-                    - redis-cli ping && [ $(($(date +%s) - $(cat started))) -gt $((${REDLOCK_MAX_TTL_SECONDS:-10} + 5)) ]
+                exec: {command: [sh, /etc/redlock/ready]}
                 timeoutSeconds: 5
                 periodSeconds: 5
               resources:

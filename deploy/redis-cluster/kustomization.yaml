@@ -2,4 +2,4 @@
 resources: [kubernetes.yaml]
 configMapGenerator:
   - name: redlock
-    files: [server/redis.conf, server/users.acl, server/start, server/repair]
+    files: [server/redis.conf, server/users.acl, server/start, server/repair, server/ready]

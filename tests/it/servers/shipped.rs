@@ -324,25 +324,25 @@ async fn term_ends_the_wait_and_the_next_start_waits_again() {
     assert!(started.elapsed() >= Duration::from_secs(6), "{}", server.output());
 }
 
-/// Runs the command of the `readinessProbe` in kubernetes.yaml, with the port of this server.
-async fn is_ready(server: &ShippedServer) -> bool {
+/// Runs the `readinessProbe` of kubernetes.yaml, with the port of this server, and a clock that is `ahead` by
+/// so many seconds.
+async fn probe(server: &ShippedServer, ahead: u64) -> Output {
+    const RUN: &str = r#"alias redis-cli="redis-cli -u redis://$1"
+        ahead=$2
+        date() { echo $(($(command date +%s) + ahead)); }
+        . "$0""#;
     let manifest = read(format!("{FOLDER}/kubernetes.yaml"));
     let (_, probe) = manifest.split_once("readinessProbe:").expect("a probe");
-    let script = probe.lines().map(str::trim).skip_while(|line| *line != "- -c").nth(1);
-    let script = script.and_then(|line| line.strip_prefix("- ")).expect("a script for sh");
-    let script = script.replace("redis-cli", &format!("redis-cli -u redis://{}", server.address()));
-    let output = Command::from(server.command("sh")).args(["-c", &script]).output().await;
-    output.expect("sh").status.success()
+    let (_, rest) = probe.split_once("[sh, /etc/redlock/").expect("a script for sh");
+    let script = format!("server/{}", rest.split_once(']').expect("the end of the command").0);
+    assert!(read(format!("{FOLDER}/kustomization.yaml")).contains(&script), "the pod lacks {script}");
+    let mut command = Command::from(server.command("sh"));
+    command.args(["-c", RUN, &format!("{FOLDER}/{script}"), &server.address(), &ahead.to_string()]);
+    command.output().await.expect("sh")
 }
 
-/// Makes the server look older to the probe.
-fn add_age(server: &ShippedServer, seconds: u64) {
-    let started = start_time(server) - seconds;
-    std::fs::write(server.directory().join("started"), format!("{started}\n")).expect("a file");
-}
-
-fn start_time(server: &ShippedServer) -> u64 {
-    read(server.directory().join("started")).trim().parse().expect("a Unix time")
+async fn is_ready(server: &ShippedServer, ahead: u64) -> bool {
+    probe(server, ahead).await.status.success()
 }
 
 /// Otherwise, a drain could stop the next server while this one cannot vote.
@@ -350,18 +350,73 @@ fn start_time(server: &ShippedServer) -> u64 {
 async fn kubernetes_server_is_ready_only_after_max_ttl() {
     let mut server = ShippedServer::start(&[]).await;
     server.max_ttl_seconds = Some("3600");
-    assert!(!is_ready(&server).await, "a new server");
-    add_age(&server, 3000);
-    assert!(!is_ready(&server).await, "a server that is younger than max_ttl");
-    add_age(&server, 606);
-    assert!(is_ready(&server).await, "an old server");
+    assert!(!is_ready(&server, 0).await, "a new server");
+    assert!(!is_ready(&server, 3000).await, "a server that is younger than max_ttl");
+    assert!(is_ready(&server, 3605).await, "an old server");
 
     server.kill();
-    assert!(!is_ready(&server).await, "a crashed server");
+    assert!(!is_ready(&server, 3605).await, "a crashed server");
     server.start_again().await;
-    assert!(!is_ready(&server).await, "a restarted server");
+    assert!(!is_ready(&server, 3605).await, "a restarted server");
 }
 
+/// A folder with only these files of the folder `server`.
+fn linked_settings(names: &[&str]) -> Directory {
+    let copy = Directory::new();
+    for name in names {
+        std::os::unix::fs::symlink(format!("{FOLDER}/server/{name}"), copy.path().join(name))
+            .expect("a link");
+    }
+    copy
+}
+
+#[tokio::test]
+async fn time_of_loading_does_not_count_for_readiness() {
+    // The loading takes minutes, until `admin` removes the delay. The server replies once in 1024 commands.
+    let mut server = ShippedServer::start(&["--key-load-delay", "200"]).await;
+    server.kill();
+    let copy = linked_settings(&["start", "redis.conf"]);
+    let users = format!("user admin on nopass +@all\n{}", read(format!("{FOLDER}/server/users.acl")));
+    std::fs::write(copy.path().join("users.acl"), users).expect("a new file");
+    server.script = copy.path().join("start");
+    let command = redis::cmd("SET").arg("redlock:a").arg(1).get_packed_command();
+    std::fs::write(server.log(), command.repeat(500_000)).expect("a log");
+    let _process = server.spawn();
+    for ahead in [0, 1000] {
+        until("a probe that finds the server loading", async || {
+            let output = probe(&server, ahead).await;
+            assert!(!output.status.success(), "a loading server is ready");
+            String::from_utf8_lossy(&output.stdout).contains("is loading")
+        })
+        .await;
+    }
+
+    let admin = redis::Client::open(format!("redis://admin:any@{}", server.address())).expect("an address");
+    let mut connection = admin.get_connection().expect("a login");
+    redis::cmd("CONFIG").arg(&["SET", "key-load-delay", "0"]).exec(&mut connection).expect("a setting");
+    until("the end of loading", async || server.output().contains("Ready to accept")).await;
+    assert!(!is_ready(&server, 2000).await, "a server that has just loaded its log");
+    assert!(is_ready(&server, 2015).await, "an old server");
+}
+
+#[tokio::test]
+async fn probe_logs_in_with_each_password_that_start_accepts() {
+    let mut server = ShippedServer::start(&[]).await;
+    for password in [r#"-a "%s' \n $x *"#, "secret\n", "secret\r\n"] {
+        server.kill();
+        server.password = password;
+        server.start_again().await;
+        assert!(!is_ready(&server, 0).await && is_ready(&server, 15).await, "{password:?}");
+    }
+    server.password = "wrong";
+    assert!(!is_ready(&server, 15).await, "a server whose state is unknown");
+}
+
+fn start_time(server: &ShippedServer) -> u64 {
+    read(server.directory().join("started")).trim().parse().expect("a Unix time")
+}
+
+/// The probe in the kubernetes.yaml of 0.1.7 counts from this time.
 #[tokio::test]
 async fn wait_of_a_repair_does_not_count_for_readiness() {
     let (mut server, _) = torn_server().await;
@@ -373,11 +428,7 @@ async fn wait_of_a_repair_does_not_count_for_readiness() {
 #[tokio::test]
 async fn folder_without_repair_starts_only_an_intact_log() {
     let (mut server, _) = torn_server().await;
-    let copy = Directory::new();
-    for name in ["start", "redis.conf", "users.acl"] {
-        std::os::unix::fs::symlink(format!("{FOLDER}/server/{name}"), copy.path().join(name))
-            .expect("a link");
-    }
+    let copy = linked_settings(&["start", "redis.conf", "users.acl"]);
     server.script = copy.path().join("start");
     assert_does_not_start(&mut server).await;
 
