@@ -6,6 +6,7 @@ mod cluster;
 mod connecting;
 mod diagnose;
 mod expired_login;
+mod kubernetes_scripts;
 mod launcher_and_containers;
 mod login;
 mod managed;
