@@ -12,6 +12,7 @@ x-server: &server
     REDLOCK_OPERATOR_PASSWORD: ${REDLOCK_OPERATOR_PASSWORD:-}
     REDLOCK_MAX_TTL_SECONDS: ${REDLOCK_MAX_TTL_SECONDS:-}
   restart: unless-stopped
+  stop_grace_period: 30s # the default differs between Docker Engine and Docker Desktop
 
 services:
   redlock-1:
