@@ -360,26 +360,13 @@ async fn kubernetes_server_is_ready_only_after_max_ttl() {
     assert!(!is_ready(&server, 3605).await, "a restarted server");
 }
 
-/// A folder with only these files of the folder `server`.
-fn linked_settings(names: &[&str]) -> Directory {
-    let copy = Directory::new();
-    for name in names {
-        std::os::unix::fs::symlink(format!("{FOLDER}/server/{name}"), copy.path().join(name))
-            .expect("a link");
-    }
-    copy
-}
-
 #[tokio::test]
 async fn time_of_loading_does_not_count_for_readiness() {
-    // The loading takes minutes, until `admin` removes the delay. The server replies once in 1024 commands.
+    // The loading takes minutes, unless the log is emptied. The server replies once in 1024 commands.
     let mut server = ShippedServer::start(&["--key-load-delay", "200"]).await;
     server.kill();
-    let copy = linked_settings(&["start", "redis.conf"]);
-    let users = format!("user admin on nopass +@all\n{}", read(format!("{FOLDER}/server/users.acl")));
-    std::fs::write(copy.path().join("users.acl"), users).expect("a new file");
-    server.script = copy.path().join("start");
-    let command = redis::cmd("SET").arg("redlock:a").arg(1).get_packed_command();
+    let command = redis::cmd("SET").arg("filler").arg(1).get_packed_command();
+    assert!(command.len().is_power_of_two(), "each block that the server reads must end with a command");
     std::fs::write(server.log(), command.repeat(500_000)).expect("a log");
     let _process = server.spawn();
     for ahead in [0, 1000] {
@@ -391,9 +378,7 @@ async fn time_of_loading_does_not_count_for_readiness() {
         .await;
     }
 
-    let admin = redis::Client::open(format!("redis://admin:any@{}", server.address())).expect("an address");
-    let mut connection = admin.get_connection().expect("a login");
-    redis::cmd("CONFIG").arg(&["SET", "key-load-delay", "0"]).exec(&mut connection).expect("a setting");
+    std::fs::write(server.log(), NOTHING).expect("a log");
     until("the end of loading", async || server.output().contains("Ready to accept")).await;
     assert!(!is_ready(&server, 2000).await, "a server that has just loaded its log");
     assert!(is_ready(&server, 2015).await, "an old server");
@@ -428,7 +413,11 @@ async fn wait_of_a_repair_does_not_count_for_readiness() {
 #[tokio::test]
 async fn folder_without_repair_starts_only_an_intact_log() {
     let (mut server, _) = torn_server().await;
-    let copy = linked_settings(&["start", "redis.conf", "users.acl"]);
+    let copy = Directory::new();
+    for name in ["start", "redis.conf", "users.acl"] {
+        std::os::unix::fs::symlink(format!("{FOLDER}/server/{name}"), copy.path().join(name))
+            .expect("a link");
+    }
     server.script = copy.path().join("start");
     assert_does_not_start(&mut server).await;
 
