@@ -1,4 +1,4 @@
-//! The recipes of docs/command.md, as displayed.
+//! The recipes of docs/command.md and docs/signals.md, as displayed.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -7,6 +7,7 @@ use harness::{Cluster, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{all_succeed, group_of_program, on_thread, output_of, redlock};
+use crate::repository::tidy::read;
 
 /// systemd sends TERM to stop a service. Other exit codes than these mean a failure.
 #[tokio::test]
@@ -24,8 +25,7 @@ async fn systemd_units_accept_the_exit_code_after_term() {
 
 /// Reads the command of a recipe from the documentation.
 pub(super) fn recipe(start: &str) -> String {
-    let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/command.md");
-    let text = std::fs::read_to_string(guide).expect("the recipes");
+    let text = ["docs/command.md", "docs/signals.md"].map(read).concat();
     let line = text.lines().find_map(|line| Some(&line[line.find(start)?..]));
     line.unwrap_or_else(|| panic!("no recipe contains {start:?}")).to_owned()
 }
