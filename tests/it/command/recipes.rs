@@ -149,8 +149,35 @@ async fn recipe_of_a_cron_job_runs_again_after_a_hung_run() {
     assert_eq!(machine.log().pop().as_deref(), Some("sent"));
 }
 
+/// With a named slot, because a day could end during a test.
+fn backup_line() -> String {
+    recipe("redlock once backup").replace("--every 1d", "--slot today")
+}
+
+#[tokio::test]
+async fn recipe_of_a_backup_uploads_nothing_where_it_is_skipped() {
+    let cluster = Cluster::start(1).await;
+    let machine = Machine(&cluster);
+    machine.install("dump", "echo rows");
+    machine.install("upload", "gzip -dc $1 >> log");
+    all_succeed((0..3).map(|_| machine.start(&backup_line())).collect()).await;
+    assert_eq!(machine.log(), ["dump", "upload", "rows"]);
+}
+
+#[tokio::test]
+async fn recipe_of_a_backup_repeats_a_failed_dump_before_it_uploads() {
+    let cluster = Cluster::start(1).await;
+    let machine = Machine(&cluster);
+    machine.install("dump", "echo half; exit 3");
+    machine.install("upload", "gzip -dc $1 >> log");
+    assert_eq!(output_of(machine.start(&backup_line())).await.status.code(), Some(3));
+    machine.install("dump", "echo rows");
+    all_succeed(vec![machine.start(&backup_line())]).await;
+    assert_eq!(machine.log(), ["dump", "dump", "upload", "rows"]);
+}
+
 fn script_with_a_filter() -> String {
-    ["set -e", "exec 3> ", "./dump |", "exec 3>&-"].map(recipe).join("\n")
+    ["set -e", "exec 3> ", "./dump | tee", "exec 3>&-"].map(recipe).join("\n")
 }
 
 #[tokio::test]

@@ -1,12 +1,17 @@
 use std::time::Duration;
 
-use redlock_quorum::{Once, Redlock, RunError};
+use redlock_quorum::{Once, Redlock};
 
-async fn every_hour(redlock: &Redlock) -> Result<(), RunError> {
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+async fn every_hour(
+    redlock: &Redlock,
+    send_report: impl Future<Output = Result<(), Error>>,
+) -> Result<(), Error> {
     let job = redlock.once("report").every(Duration::from_secs(3600)).no_overlap().wait();
-    let outcome = job.run(async |_lock| println!("sending the report")).await?;
-    if let Once::Skipped(reason) = outcome {
-        println!("not sent by this machine: {reason}");
+    match job.run(|_lock| send_report).await? {
+        Once::Ran(result) | Once::NotRecorded(result) => result?, // the error of your job
+        Once::Skipped(reason) => println!("not sent by this machine: {reason}"),
     }
     Ok(())
 }

@@ -43,9 +43,25 @@ mod hourly_job {
         let nodes = MemoryNodes::new(3);
         let redlock = nodes.redlock();
         nodes.hold("once:report", Duration::from_secs(10));
-        every_hour(&redlock).await.expect("all nodes run");
+        every_hour(&redlock, async { Ok(()) }).await.expect("all nodes run");
         let keys = nodes.keys(0);
         assert!(keys.iter().any(|key| key.starts_with("redlock#done:report:")), "{keys:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_job_is_reported_and_repeated_by_another_machine() {
+        let nodes = MemoryNodes::new(3);
+        let (here, there) = (nodes.redlock(), nodes.redlock());
+        let failed = every_hour(&here, async { Err("no mail server".into()) }).await;
+        assert_eq!(failed.expect_err("the job has failed").to_string(), "no mail server");
+
+        let mut is_sent = false;
+        let send = async {
+            is_sent = true;
+            Ok(())
+        };
+        every_hour(&there, send).await.expect("the job succeeds");
+        assert!(is_sent);
     }
 }
 
