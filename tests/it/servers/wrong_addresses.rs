@@ -105,6 +105,11 @@ async fn misspelled_address_is_refused_with_its_remedy() {
         ("redis+sentinel://:secret/secret@127.0.0.1:1,127.0.0.1:2/mymaster", "write / as %2F"),
         ("redis+sentinel://127.0.0.1:1/mymaster?sentinel_password=secret/secret", "write / as %2F"),
         ("redis+cluster://:secret/secret@127.0.0.1:1,127.0.0.1:2?votes=3", "write / as %2F"),
+        ("redis://app:secret#secret@127.0.0.1:1", "%3F and %23"),
+        ("redis://app:secret?secret@127.0.0.1:1", "%3F and %23"),
+        (":secret#secret@127.0.0.1:1", "%3F and %23"),
+        #[cfg(feature = "tls")]
+        ("rediss://app:secret#secret@127.0.0.1:1", "%3F and %23"),
         ("redis-cluster://127.0.0.1:1,127.0.0.1:2", "with + instead of - in its scheme: redis+cluster://"),
         ("rediss-sentinel://:secret@127.0.0.1:1/mymaster", "in its scheme: rediss+sentinel://"),
         ("cluster://127.0.0.1:1", "redis+cluster://host1,host2"),

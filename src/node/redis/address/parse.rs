@@ -96,8 +96,10 @@ impl Target {
         if secure && cfg!(not(feature = "tls-no-provider")) {
             return Err(refused(TLS_IS_DISABLED));
         }
+        // A `?` or `#` in the password makes the rest of the URL look wrong.
+        let malformed = |bound: &str| refused(if is_login_cut(&url) { LOGIN_IS_CUT } else { bound });
         if secure && url.contains('#') {
-            return Err(refused("without a fragment: certificates are always checked"));
+            return Err(malformed("without a fragment: certificates are always checked"));
         }
         let (url, appendfsync_always) = take_appendfsync_always(&url)?;
         if has_slash_in_password(&url) {
@@ -107,7 +109,7 @@ impl Target {
             return Err(refused(bound));
         }
         // The error of the `redis` crate may contain the address, and so a password.
-        let info = url.as_str().into_connection_info().map_err(|_| refused(&forms))?;
+        let info = url.as_str().into_connection_info().map_err(|_| malformed(&forms))?;
         let name = match info.addr() {
             // A `?` in the password has cut the URL. The host is then a part of the password, and would be
             // shown as the node's name.
