@@ -1,5 +1,27 @@
 //! The recipes for a service that already has an election.
 
+mod follow {
+    use redlock_quorum::testing::{MemoryNodes, Partition};
+
+    include!("follow.rs");
+
+    #[tokio::test(start_paused = true)]
+    async fn follower_finds_the_successor_of_a_partitioned_leader() {
+        let nodes = MemoryNodes::new(1);
+        let follower = scheduler(&nodes.redlock(), "c:80");
+        let found = async || address_of_leader(&follower).await.expect("the node runs");
+        assert_eq!(found().await, None);
+
+        let first = nodes.redlock();
+        let _former = scheduler(&first, "a:80").campaign().await.expect("elected");
+        assert_eq!(found().await.as_deref(), Some("a:80"));
+
+        nodes.partition(&first, [0], Partition::CommandsLost);
+        let _next = scheduler(&nodes.redlock(), "b:80").campaign().await.expect("elected");
+        assert_eq!(found().await.as_deref(), Some("b:80"));
+    }
+}
+
 mod tick {
     use std::sync::{Arc, Mutex};
 

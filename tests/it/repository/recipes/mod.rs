@@ -18,6 +18,7 @@ fn tested_recipes_are_the_displayed_code() {
         include_str!("export.rs"),
         include_str!("import.rs"),
         include_str!("lead.rs"),
+        include_str!("follow.rs"),
         include_str!("tick.rs"),
         include_str!("shard.rs"),
         include_str!("long_ttl.rs"),
