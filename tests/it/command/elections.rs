@@ -93,7 +93,7 @@ async fn standby_with_new_settings_says_why_and_runs_after_reconfigure() {
     assert!(promptly(standby.wait()).await.expect("our own child").success());
 }
 
-/// The advice of docs/operations.md#restarting-a-server, with a shorter `max_ttl`.
+/// The advice of docs/restarts.md#restarting-a-server, with a shorter `max_ttl`.
 #[tokio::test]
 async fn probe_between_restarts_readmits_the_server() {
     let mut cluster = Cluster::start(3).await;
