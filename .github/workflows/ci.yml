@@ -91,7 +91,16 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks
-      - run: xargs -n 1 cargo semver-checks --release-type minor --baseline-rev < tests/released/commits
+      - run: tail -n +2 tests/released/commits | xargs -n 1 cargo semver-checks --release-type minor --baseline-rev
+      # In the first release, `proclaim` took an `impl Into<String>`. That type now has a name, which breaks no call.
+      # A lint cannot be relaxed for one method, but the step above applies it to all later releases.
+      - name: Compare with the first release
+        run: |
+          cat >>Cargo.toml <<'END'
+          [package.metadata.cargo-semver-checks.lints]
+          method_requires_different_generic_type_params = "warn"
+          END
+          cargo semver-checks --release-type minor --baseline-rev "$(head -n 1 tests/released/commits)"
 
   # Also every night, because vulnerabilities are found in old versions.
   known-vulnerabilities:
