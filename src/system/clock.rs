@@ -253,7 +253,12 @@ mod tests {
             return;
         }
         let mut unshare = Command::new("unshare");
-        unshare.args(["--user", "--map-root-user", "--time", "--boottime", &A_DAY.to_string()]);
+        // Root needs no user namespace, and in one it could not reach this program in another user's home.
+        let probe = Command::new("unshare").args(["--time", "true"]).output().expect("unshare is installed");
+        if !probe.status.success() {
+            unshare.args(["--user", "--map-root-user"]);
+        }
+        unshare.args(["--time", "--boottime", &A_DAY.to_string()]);
         let name = "system::clock::tests::system_clock_includes_suspend";
         let this_test = std::env::current_exe().expect("this test");
         let child = unshare.arg(this_test).args([name, "--exact", "--ignored"]).env(INSIDE, "1").output();
