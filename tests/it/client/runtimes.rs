@@ -5,14 +5,14 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 
 use futures::FutureExt;
-use harness::{Cluster, promptly};
+use harness::{Cluster, PROMPT, promptly};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, ConnectError, Redlock, Renewal};
 use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::common::{acquired, ms, new_runtime, secs};
+use crate::common::{acquired, ms, new_runtime};
 
 /// Creates three nodes that do not answer, and a client on this runtime.
 fn silent_nodes(runtime: &Runtime) -> (MemoryNodes, Redlock) {
@@ -30,7 +30,7 @@ fn call_ends_in_time_while_the_clients_runtime_is_stopped() {
     let (_nodes, redlock) = silent_nodes(&of_the_client);
     // The first runtime is stopped from now on.
     let tried = of_the_caller.block_on(async {
-        timeout(secs(5), redlock.mutex("a").acquire_timeout(ms(200)).acquire())
+        timeout(PROMPT, redlock.mutex("a").acquire_timeout(ms(200)).acquire())
             .await
             .expect("it ends by itself")
     });
@@ -57,7 +57,7 @@ fn wait_on_a_runtime_that_shuts_down_does_not_hang() {
     });
     begun.recv().expect("the thread waits");
     runtime.shutdown_background();
-    assert_eq!(ended.recv_timeout(secs(5)), Err(RecvTimeoutError::Disconnected), "the call still waits");
+    assert_eq!(ended.recv_timeout(PROMPT), Err(RecvTimeoutError::Disconnected), "the call still waits");
 }
 
 /// The task blocks its thread, like work that never awaits. Other tasks continue.
@@ -80,7 +80,7 @@ fn wait_ends_in_time_while_another_task_blocks_its_thread() {
         });
         held.await.expect("the task has the lock");
         let waiting = redlock.mutex("taken").acquire_timeout(ms(200));
-        let waited = timeout(secs(5), tokio::spawn(async move { waiting.acquire().await.map(drop) })).await;
+        let waited = timeout(PROMPT, tokio::spawn(async move { waiting.acquire().await.map(drop) })).await;
         unblock.send(()).expect("the thread still waits");
         blocking.await.expect("no panic").expect("the thread has ended");
         waited
@@ -100,9 +100,9 @@ fn loss_is_reported_while_the_clients_runtime_is_stopped() {
         nodes.redlock().mutex("a").ttl(ms(200)).renewal(Renewal::Never).acquire().await.expect("free")
     });
     running.block_on(async {
-        timeout(secs(5), guard.lost()).await.expect("reported without the renewal task");
+        timeout(PROMPT, guard.lost()).await.expect("reported without the renewal task");
         let watch = guard.handle();
-        timeout(secs(5), watch.lost()).await.expect("reported without the renewal task");
+        timeout(PROMPT, watch.lost()).await.expect("reported without the renewal task");
     });
     assert!(guard.remaining() <= ms(5), "the loss was reported too early: {guard:?}");
 }
