@@ -12,7 +12,7 @@ use tokio::net::TcpSocket;
 
 use crate::process::{self, Directory, Process, free_port};
 use crate::server::{HERE, ask_at, field_of};
-use crate::{is_redis_6, owned, until};
+use crate::{PROMPT, is_redis_6, owned, until, until_within};
 
 pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/redis-cluster");
 pub const README: &str = include_str!("../../../deploy/redis-cluster/README.md");
@@ -89,7 +89,8 @@ impl ShippedServer {
     pub async fn try_start(&mut self) -> Result<(), String> {
         let mut process = self.spawn();
         // A reply on the port could come from the server of another test.
-        until("the start of a server", async || {
+        // After a repair of its log, the script waits on purpose before it starts the server.
+        until_within(PROMPT * 2, "the start of a server", async || {
             process.has_ended() || self.output().contains("Ready to accept connections")
         })
         .await;
