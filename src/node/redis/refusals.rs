@@ -77,8 +77,17 @@ impl RefusalLog {
 
 impl RefusedCommand {
     fn is_ended_by(&self, success: &Command) -> bool {
-        let can_depend_on_key = matches!(self.refusal, Refusal::WrongType | Refusal::NoPermission(_));
-        is_same_kind(&self.command, success) && (!can_depend_on_key || self.command.key() == success.key())
+        let is_same_kind = is_same_kind(&self.command, success);
+        match self.refusal {
+            Refusal::WrongType | Refusal::NoPermission(_) => {
+                is_same_kind && self.command.key() == success.key()
+            }
+            // These refuse all writes. A refused renewal may never be repeated, because short holds need none.
+            Refusal::NoReplicas | Refusal::MisConf(_) => {
+                is_same_kind || matches!(success, Command::Acquire { .. } | Command::Propose { .. })
+            }
+            _ => is_same_kind,
+        }
     }
 }
 

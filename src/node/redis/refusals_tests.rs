@@ -36,3 +36,16 @@ fn refusals_of_restarts_and_redirections_are_never_logged() {
         assert!(!is_logged(&[(0, refusal), (10, refusal)]), "{refusal:?}");
     }
 }
+
+#[test]
+fn new_lock_ends_only_a_refusal_of_all_writes() {
+    let key = Key::of_lock("redlock", b"a");
+    let other_write = Command::JoinWaitList { key: key.clone(), waited: Duration::ZERO };
+    let acquire = Command::Acquire { key, value: Value::from_wire(b"v"), ttl: Ttl::from_millis(1) };
+    for (code, is_ended) in [("NOREPLICAS", true), ("MISCONF", true), ("ERR", false)] {
+        let mut log = RefusalLog::default();
+        log.record("node", &other_write, &refused(code), Instant::from_nanos(0));
+        log.record("node", &acquire, &Answer::Granted, Instant::from_nanos(1));
+        assert_eq!(log.0.is_empty(), is_ended, "{code}");
+    }
+}
