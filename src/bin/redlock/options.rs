@@ -96,8 +96,8 @@ pub(crate) enum Verb {
     /// again
     Release {
         /// The name of the lock. For a job or a permit, 'redlock status NAME' shows it. Exits with 0 also if
-        /// there is nothing to delete, but with 125 if a server that does not answer may have the record of
-        /// the job
+        /// there is nothing to delete, unless a server that does not answer may have the record of the job:
+        /// then with 125
         #[arg(required_unless_present = "escaped", conflicts_with = "escaped")]
         name: Option<OsString>,
         #[arg(long, value_name = "NAME", value_parser = escaped_name, help = ESCAPED_HELP)]

@@ -174,6 +174,12 @@ async fn release_of_a_slot_fails_if_a_server_may_have_its_record() {
         error.contains("may have the record") && error.contains(&cluster.servers[2].address()),
         "{error}"
     );
+    let _run = cluster.redlock().await.mutex("once:backfill:v43").acquire().await.expect("a quorum");
+    let (code, output, error) = run(&cluster, &["release", "once:backfill:v43", "--yes"]).await;
+    assert!(
+        code == 0 && output.contains("is deleted") && error.contains("may have the record"),
+        "{output}{error}"
+    );
     for lock in ["backfill", "once:backfill"] {
         let (code, output, error) = run(&cluster, &["release", lock, "--yes"]).await;
         assert!(code == 0 && output.contains("nothing to delete"), "{output}{error}");

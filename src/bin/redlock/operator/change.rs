@@ -38,12 +38,15 @@ pub(crate) async fn release(
     let is_done = status.as_ref().is_some_and(JobStatus::is_done);
     let is_locked = found.holder().is_some() || found.value().is_some();
     let gate = Gate::find(redlock, name.as_bytes()).await;
+    let unread = status.as_ref().and_then(unread_record).map(|report| {
+        format!(
+            "a server that could not be read may have the record of {shown}, and one record is enough to skip \
+             the job: try again when all servers answer; {report}"
+        )
+    });
     if !is_locked && !is_done && gate.is_none() {
-        if let Some(report) = status.as_ref().and_then(unread_record) {
-            return Err(CommandError(format!(
-                "a server that could not be read may have the record of {shown}, and one record is enough to \
-                 skip the job: try again when all servers answer; {report}"
-            )));
+        if let Some(unread) = unread {
+            return Err(CommandError(unread));
         }
         print(format_args!("{shown}: nothing to delete, because no lock has exactly this name"));
         if job.is_none() {
@@ -94,6 +97,8 @@ pub(crate) async fn release(
     if let Some(job) = job.filter(|_| is_done) {
         job.forget().await?;
         print(format_args!("{shown} can run again"));
+    } else if let Some(unread) = unread {
+        warn(format_args!("{unread}"));
     }
     explain_shared_lock(redlock, connection, name).await;
     Ok(ExitCode::SUCCESS)
