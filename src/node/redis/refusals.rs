@@ -82,7 +82,8 @@ impl RefusedCommand {
             Refusal::WrongType | Refusal::NoPermission(_) => {
                 is_same_kind && self.command.key() == success.key()
             }
-            // These refuse all writes. A refused renewal may never be repeated, because short holds need none.
+            // These refuse all writes. A refused renewal may never be repeated, because short holds need
+            // none.
             Refusal::NoReplicas | Refusal::MisConf(_) => {
                 is_same_kind || matches!(success, Command::Acquire { .. } | Command::Propose { .. })
             }
