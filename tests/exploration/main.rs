@@ -12,11 +12,13 @@ mod escapes;
 mod guarantees;
 mod outages;
 mod processes;
+mod replays;
 mod reports;
 mod sections;
 mod semaphore_cost;
 mod slowness;
 mod stopping;
+mod targets;
 mod timelines;
 
 /// Explores with the default settings, and expects a report with all these parts.
@@ -48,6 +50,13 @@ fn warning_of(helper: &str) -> String {
     let stderr = stderr_of(helper);
     assert_eq!(stderr.matches("warning: ").count(), 1, "{stderr}");
     stderr
+}
+
+/// What a test prints in a child process that replays one history.
+fn replay(helper: &str, value: &str) -> String {
+    let mut test = Command::new(std::env::current_exe().expect("this program"));
+    test.args([helper, "--ignored", "--nocapture"]).env("REDLOCK_TEST_REPLAY", value);
+    String::from_utf8_lossy(&test.output().expect("it starts").stderr).into_owned()
 }
 
 const fn ms(millis: u64) -> Duration {

@@ -1,7 +1,6 @@
 //! Outages of all nodes, and the bugs in error handling that they find.
 
 use std::cell::{Cell, RefCell};
-use std::process::Command;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use redlock_quorum::testing::{Coverage, Exploration, Failure, FaultKind, Outages
 use redlock_quorum::{AcquireError, Once, RunError};
 use tokio::time::sleep;
 
-use crate::{assert_found, ms, secs, stderr_of, warning_of};
+use crate::{assert_found, ms, replay, secs, stderr_of, warning_of};
 
 /// Its random faults do not reach the program, so each failure comes from an outage.
 fn only(outages: Outages) -> Exploration {
@@ -71,7 +70,7 @@ fn helper_explores_with_own_settings() {
     ] {
         let coverage = exploration.run(|simulation| {
             simulation.start(["a"], async |process| _ = locked_work(&process).await);
-            simulation.run_for(ms(50));
+            simulation.run_to_end(secs(300));
         });
         assert_eq!(coverage.outages, 0, "{exploration:?}");
     }
@@ -268,12 +267,6 @@ fn writes_after_a_loss(simulation: &mut Simulation) {
 #[ignore = "the body of a child process"]
 fn helper_replays_an_outage() {
     only(Outages::Off).run(writes_after_a_loss);
-}
-
-fn replay(helper: &str, value: &str) -> String {
-    let mut test = Command::new(std::env::current_exe().expect("this program"));
-    test.args([helper, "--ignored", "--nocapture"]).env("REDLOCK_TEST_REPLAY", value);
-    String::from_utf8_lossy(&test.output().expect("it starts").stderr).into_owned()
 }
 
 #[test]

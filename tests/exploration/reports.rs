@@ -83,6 +83,8 @@ fn faulty_minority_includes_nodes_that_cannot_vote_yet() {
         let kinds = [FaultKind::Stop, FaultKind::RestartEmpty, FaultKind::Stall];
         Exploration::new(nodes).outages(Outages::Off).seeds(0..8).kinds(kinds).run(|simulation| {
             simulation.start(["a"], async |process| {
+                // The first fenced lock of a namespace waits if a node is down. No fault precedes the first hold.
+                drop(process.redlock().fenced_mutex("first").acquire().await);
                 for number in 0..40 {
                     let plain = process.redlock().mutex(format!("plain-{number}")).try_acquire().await;
                     let fenced =

@@ -24,7 +24,7 @@ fn limited_section_finds_an_ignored_loss_and_a_wrong_count() {
     assert_found(&["enters the critical section \"x\" (limit 2) while", "(limit 3)"], |simulation| {
         scenario(simulation, 3, true);
     });
-    assert_found(&["overlap", "has lost the permit"], |simulation| scenario(simulation, 2, false));
+    assert_found(&["overlap", "continues in", "holds no lock"], |simulation| scenario(simulation, 2, false));
     assert_passes(|simulation| scenario(simulation, 2, true));
 }
 

@@ -8,6 +8,8 @@
 //! | file | what it does |
 //! |---|---|
 //! | `timeline.rs` | what has happened, as text |
+//! | `groups.rs` | which locks count as one |
+//! | `targets.rs` | what random faults aim at, and the share of each target |
 //! | `locks.rs` | who holds which lock, and who waits for one |
 //! | `deadlocks.rs`, `sections.rs` | the checks: cycles of waits, and overlapping work |
 //! | `escapes.rs` | what a user reads whose code leaves the simulation |
@@ -17,6 +19,7 @@
 //! | `scheduler.rs` | runs, pauses, crashes and partitions the processes |
 //! | `slow.rs` | slow nodes, and futures that are not polled |
 //! | `outages.rs` | outages of all nodes: their length, and what fails in them |
+//! | `reach.rs` | which locks the faults have reached, and the warnings about the others |
 //! | `injector.rs` | begins and ends random faults and outages |
 //! | `replay.rs` | what determines a history, and the value that replays it |
 //! | `simulation.rs` | one history |
@@ -25,10 +28,12 @@
 mod deadlocks;
 mod escapes;
 mod exploration;
+mod groups;
 mod injector;
 mod locks;
 mod outages;
 mod process;
+mod reach;
 mod replay;
 mod runtime;
 mod scheduler;
@@ -36,6 +41,7 @@ mod sections;
 mod simulation;
 mod slow;
 mod store;
+mod targets;
 mod timeline;
 mod world;
 

@@ -195,6 +195,7 @@ impl Stay {
         if !locks.holds.iter().any(|hold| hold.pid == pid) {
             unguarded_entry.get_or_insert_with(|| escapes::section_without_lock(&processes[pid].name, &name));
         }
+        locks.count_write(pid);
         let (number, inside) =
             sections.entry(name.clone()).or_default().enter(pid, admission, |pid| processes[pid].is_active());
         drop(state);

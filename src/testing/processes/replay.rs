@@ -1,14 +1,16 @@
 //! What determines a history, and its form as a string. Users keep these strings, so each must keep its
 //! meaning.
 //!
-//! The seed is followed by `,NUMBER@HELD_TIME` for each random fault, or by one of `,outage:LENGTH@start` and
-//! `,outage:LENGTH@HELD_TIME`. Times are in milliseconds.
+//! The seed is followed by one of `,outage:LENGTH@start` and `,outage:LENGTH@HELD_TIME`, or by the random
+//! faults. One that aims at any lock is `,NUMBER@HELD_TIME`, and one that aims at a group of locks is
+//! `,NUMBER@DUE:UNIT:GROUP`, perhaps followed by `:FALLBACK`. Times are in milliseconds.
 
 use std::fmt;
 use std::time::Duration;
 
-use super::injector::Trigger;
+use super::groups::GroupId;
 use super::outages::{Onset, Outage};
+use super::targets::{Target, Trigger, Unit};
 
 pub(super) const REPLAY: &str = "REDLOCK_TEST_REPLAY";
 
@@ -41,8 +43,28 @@ impl Schedule {
 }
 
 fn parse_trigger(part: &str) -> Option<Trigger> {
-    let (number, held_time) = part.split_once('@')?;
-    Some(Trigger { held_time: held_time.parse().ok()?, number: number.parse().ok()? })
+    let (number, rest) = part.split_once('@')?;
+    let number = number.parse().ok()?;
+    let (due, target, fallback) = match rest.split(':').collect::<Vec<_>>()[..] {
+        [due] => (due, Target::AnyLock, None),
+        [due, unit, group] => (due, parse_target(unit, group)?, None),
+        [due, unit, group, fallback] => (due, parse_target(unit, group)?, Some(fallback.parse().ok()?)),
+        _ => return None,
+    };
+    Some(Trigger { due: due.parse().ok()?, number, target, fallback })
+}
+
+fn parse_target(unit: &str, group: &str) -> Option<Target> {
+    let unit = Unit::ALL.into_iter().find(|known| name_of(*known) == unit)?;
+    Some(Target::Group(GroupId::parse(group)?, unit))
+}
+
+fn name_of(unit: Unit) -> &'static str {
+    match unit {
+        Unit::HeldTime => "ms",
+        Unit::Step => "step",
+        Unit::Write => "write",
+    }
 }
 
 fn parse_outage(part: &str) -> Option<Outage> {
@@ -57,8 +79,14 @@ fn parse_outage(part: &str) -> Option<Outage> {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.seed)?;
-        for Trigger { number, held_time } in &self.triggers {
-            write!(f, ",{number}@{held_time}")?;
+        for Trigger { number, due, target, fallback } in &self.triggers {
+            write!(f, ",{number}@{due}")?;
+            if let Target::Group(group, unit) = target {
+                write!(f, ":{}:{group}", name_of(*unit))?;
+            }
+            if let Some(fallback) = fallback {
+                write!(f, ":{fallback}")?;
+            }
         }
         match self.outage {
             Some(Outage { length, onset: Onset::Start }) => write!(f, ",outage:{length}@start"),

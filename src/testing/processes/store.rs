@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::world::World;
+use super::world::{Pid, World};
 use crate::protocol::fencing::token::FencingToken;
 use crate::system::sync::lock;
 
@@ -12,7 +12,7 @@ const LATENCY: Duration = Duration::from_millis(10);
 /// A value in a simulated database that rejects stale fencing tokens. Clones share the value.
 ///
 /// A request takes 10 ms, and arrives late if its process is paused meanwhile. In a simulation, its arrival
-/// is a line in the timeline.
+/// is a line in the timeline. An exploration aims some of its faults at writes in flight.
 ///
 /// ```
 /// use std::{cell::Cell, rc::Rc, time::Duration};
@@ -70,6 +70,9 @@ impl<T: Clone + Send + 'static> FencedStore<T> {
     ///
     /// If the store has seen a larger token.
     pub async fn write(&self, token: FencingToken, value: T) -> Result<(), StaleToken> {
+        if let Some((world, pid)) = current_process() {
+            world.state().locks.count_write(pid);
+        }
         self.request("writes", token, |stored| *stored = value).await
     }
 
@@ -89,9 +92,7 @@ impl<T: Clone + Send + 'static> FencedStore<T> {
             tokio::time::sleep(LATENCY).await;
             let (largest, value) = &mut *lock(&row);
             let is_stale = token < *largest;
-            if let Some(world) = World::current()
-                && let Some(pid) = { world.state().current }
-            {
+            if let Some((world, pid)) = current_process() {
                 let outcome = if is_stale { ": rejected" } else { "" };
                 world.record(pid, format_args!(" {verb} with token {token}{outcome}"), is_stale);
             }
@@ -103,4 +104,11 @@ impl<T: Clone + Send + 'static> FencedStore<T> {
         });
         request.await.expect("the request ends before its runtime")
     }
+}
+
+/// `None` outside of a simulated process.
+fn current_process() -> Option<(Arc<World>, Pid)> {
+    let world = World::current()?;
+    let pid = world.state().current?;
+    Some((world, pid))
 }

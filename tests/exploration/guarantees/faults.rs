@@ -126,7 +126,7 @@ fn same_seed_repeats_the_history() {
     }
 }
 
-/// All nodes can fail together, and half of the faults are restarts without data.
+/// All nodes can fail together, and nearly half of the faults are restarts without data.
 fn restarts(nodes: usize) -> Exploration {
     let kinds = [
         &FaultKind::WITHIN_PROMISE[..],

@@ -57,7 +57,7 @@ fn assert_passes(faults: fn(usize) -> Exploration, program: impl AsyncFn(Process
 
 #[track_caller]
 fn assert_overlaps(faults: fn(usize) -> Exploration, program: impl AsyncFn(Process) + Clone + 'static) {
-    let failure = explore(faults(1), 20, program).expect_err("an overlap");
+    let failure = explore(faults(1), 100, program).expect_err("an overlap");
     assert!(failure.to_string().contains("overlap"), "{failure}");
 }
 
