@@ -11,6 +11,7 @@ mod deadlocks;
 mod escapes;
 mod guarantees;
 mod outages;
+mod planted_bugs;
 mod processes;
 mod replays;
 mod reports;
