@@ -108,7 +108,10 @@ impl ShippedServer {
         let mut command = self.command(&self.script);
         command.args(["--bind", HERE, "--port", &self.port.to_string()]).args(&self.arguments);
         command.stderr(file.try_clone().expect("a file descriptor")).stdout(file);
-        self.reserved_port = None;
+        // The script can take seconds. With this option, its server can bind the port, but `free_port` still skips it.
+        if let Some(socket) = &self.reserved_port {
+            socket.set_reuseaddr(true).expect("a socket option");
+        }
         Process::run(&mut command)
     }
 
