@@ -79,6 +79,9 @@ mod newsletter;
 // Written for 1a8a813.
 mod dispatcher;
 
+// Written for 7fbeb03.
+mod invoices;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
