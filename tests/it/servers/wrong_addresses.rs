@@ -66,7 +66,7 @@ async fn replica_cannot_vote() {
     cluster.servers[2].kill();
     let replicas = unfit(cluster.builder().connect()).await;
     let reason = "is a replica, and only a master can vote (list its Sentinels as \
-                  redis+sentinel://host1,host2/mymaster, or else the master itself; behind a proxy, a \
+                  redis+sentinel://host1,host2/MASTER_NAME, or else the master itself; behind a proxy, a \
                   failover can give two holders)";
     assert_eq!(replicas, [(cluster.servers[1].address(), reason.to_owned())]);
     without_quorum(redlock.mutex("one-master").acquire_timeout(SHORT_WAIT)).await;
@@ -92,6 +92,7 @@ async fn sentinel_as_a_node_is_refused_with_an_address_that_works() {
     let nodes = unfit(Redlock::connect(format!("redis://:guard@{}", sentinel.address()))).await;
     let advised = nodes[0].1.split(' ').find(|word| word.starts_with("redis+sentinel://"));
     let address = advised.expect(&nodes[0].1).replace("host1,host2", &sentinel.address());
+    let address = address.replace("MASTER_NAME", harness::sentinels::MASTER);
     let builder = harness::over([format!("{address}?sentinel_password=guard")]);
     until("the Sentinel has run for 2 s", async || builder.clone().connect().await.is_ok()).await;
 }

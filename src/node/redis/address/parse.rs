@@ -75,7 +75,7 @@ impl Target {
                 DirectoryKind::Cluster => Target::parse_cluster(config, url, &refused),
             };
         }
-        const FORMS: &str = "host, host:port, redis://host:port/db, rediss://host:port/db, redis+cluster://host1,host2, redis+sentinel://host1,host2/mymaster or redis+unix:///path";
+        const FORMS: &str = "host, host:port, redis://host:port/db, rediss://host:port/db, redis+cluster://host1,host2, redis+sentinel://host1,host2/MASTER_NAME or redis+unix:///path";
         const PASSWORD: &str =
             " (in a password, write @ as %40 and a comma as %2C, or use NodeConfig::password)";
         let forms = format!("{FORMS}{}", if shown.contains("***") { PASSWORD } else { "" });
@@ -189,7 +189,7 @@ impl Target {
         let (master, database) = path.split_once('/').unwrap_or((path, ""));
         if hosts.is_empty() || master.is_empty() || !master.bytes().all(is_in_name) {
             const FORM: &str =
-                "redis+sentinel://host1,host2/mymaster: the Sentinels, and their name for the master";
+                "redis+sentinel://host1,host2/MASTER_NAME: the Sentinels, and their name for the master";
             return Err(refused(FORM));
         }
         let (mut hosts, mut username, mut password) = (hosts.split(',').collect::<Vec<_>>(), "", "");

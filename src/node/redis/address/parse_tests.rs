@@ -95,12 +95,12 @@ fn sentinel_and_master_have_separate_logins() {
 #[test]
 fn invalid_sentinel_address_names_the_wrong_part() {
     for (address, shown, bound) in [
-        ("redis+sentinel://a,b", "redis+sentinel://a,b", "redis+sentinel://host1,host2/mymaster: "),
-        ("redis+sentinel:///m", "redis+sentinel:///m", "redis+sentinel://host1,host2/mymaster: "),
+        ("redis+sentinel://a,b", "redis+sentinel://a,b", "redis+sentinel://host1,host2/MASTER_NAME: "),
+        ("redis+sentinel:///m", "redis+sentinel:///m", "redis+sentinel://host1,host2/MASTER_NAME: "),
         (
             "redis+sentinel://:secret@a/m:m",
             "redis+sentinel://:***@a/m:m",
-            "redis+sentinel://host1,host2/mymaster: ",
+            "redis+sentinel://host1,host2/MASTER_NAME: ",
         ),
         ("redis+sentinel://:secret@a,b:x/m", "redis://b:***", "host, host:port, "),
         ("redis+sentinel://:secret@a/m/x", "redis://:***@a/x", "host, host:port, "),
@@ -241,7 +241,7 @@ fn option_without_effect_is_refused() {
         #[cfg(feature = "tls")]
         ("rediss://a?db=2", "write /0 to keep"),
         ("redis+sentinel://a/m?db=2", "without options, except sentinel"),
-        ("redis+sentinel://a/m#x", "redis+sentinel://host1,host2/mymaster"),
+        ("redis+sentinel://a/m#x", "redis+sentinel://host1,host2/MASTER_NAME"),
         ("redis+sentinel://a/m/2#x", "without #: "),
     ] {
         let message = read(address).err().unwrap_or_default();
@@ -331,7 +331,7 @@ fn incomplete_host_is_explained() {
         ("redis+sentinel://::1/m", "with brackets around the IPv6 address"),
         (":18101", "with a host before the port, as in localhost:6379"),
         ("redis://:18101/1", "with a host before the port"),
-        ("https://127.0.0.1", "redis+sentinel://host1,host2/mymaster or"),
+        ("https://127.0.0.1", "redis+sentinel://host1,host2/MASTER_NAME or"),
     ] {
         let message = read(address).err().unwrap_or_default();
         assert!(message.contains(bound) && !message.contains("secret"), "{address}: {message}");
