@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use futures::future::join_all;
-use harness::{Cluster, PROMPT, until, until_within};
+use harness::{Cluster, PROMPT, preload, until, until_within};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{SHELLS, TTL, group_of, output_of, redlock, run};
@@ -75,10 +75,19 @@ pub(super) struct Holder {
 
 impl Holder {
     pub(super) async fn start(cluster: &Cluster, arguments: &str, shell: &str, script: &str) -> Holder {
+        Holder::start_as(redlock(cluster), cluster, arguments, shell, script).await
+    }
+
+    async fn start_as(
+        mut command: Command,
+        cluster: &Cluster,
+        arguments: &str,
+        shell: &str,
+        script: &str,
+    ) -> Holder {
         let folder = cluster.servers[0].directory().to_path_buf();
         std::fs::write(folder.join("work"), WORKER).expect("a file");
         let inner = redlock(cluster);
-        let mut command = redlock(cluster);
         command.args(arguments.split_whitespace()).args(["--ttl", TTL, "--"]);
         command.args([shell, "-c", &format!("echo $$ >first; {script}"), shell]);
         command.arg(inner.get_program()).args(inner.get_args());
@@ -209,6 +218,28 @@ each_kind_and_shell! {
     deleted_lock_ends_all_processes: End::LockDeleted,
     killed_command_ends_all_processes: End::CommandKilled,
     stopped_command_ends_all_processes: End::CommandStopped,
+}
+
+/// The watchdog kills the step in the first case, and the command in the second.
+#[tokio::test]
+async fn nested_step_is_killed_without_a_last_scan() {
+    let library = preload::compile("one_scan", include_bytes!("one_scan.c")).expect("a C compiler");
+    let ends = [End::CommandStopped, End::RenewalsFail].map(async |end| {
+        let cluster = Cluster::start(1).await;
+        let mut command = redlock(&cluster);
+        command.envs(preload::variables(&library));
+        let script = format!("exec {}", Kind::NestedTimeout.line());
+        let holder = Holder::start_as(command, &cluster, "run job --grace 100s", "sh", &script).await;
+        let server = &cluster.servers[0];
+        if end == End::CommandStopped {
+            holder.signal(Signal::STOP);
+        } else {
+            server.type_in::<()>("ACL SETUSER default resetkeys ~redlock:inner ~redlock#*").await;
+        }
+        until_within(PROMPT * 2, "the expiry", async || server.value("redlock:job").await.is_none()).await;
+        holder.runs("worker")
+    });
+    assert_eq!(join_all(ends).await, [false, false], "a step works without the lock");
 }
 
 /// The step survives TERM. The service has its own process group, but no `timeout`.
