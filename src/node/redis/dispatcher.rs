@@ -74,7 +74,7 @@ pub(super) struct Dispatcher {
     /// `None` while disconnected.
     pipeline: Option<Box<CommandPipeline>>,
     session: Session,
-    refusals: RefusalLog,
+    pub(super) refusals: RefusalLog,
     /// No `RedisNode` is left, so no more commands will come.
     abandoned: bool,
 }

@@ -1,8 +1,9 @@
-//! Warns once for each kind of refusal that lasts. A caller that waits without a timeout gets no error, so
+//! Warns once for each episode of a lasting refusal. A caller that waits without a timeout gets no error, so
 //! only the log can say why it makes no progress.
 //!
-//! A refusal ends only when the refused kind of command succeeds, because a server rarely refuses all kinds:
-//! one that is out of memory still renews locks.
+//! An episode ends when the refused kind of command succeeds. Other kinds do not count, because a server
+//! rarely refuses all of them: one that is out of memory still renews locks. That command may never be sent
+//! again, so an episode also ends after [`MAX_GAP`] without a refusal.
 
 use std::mem::discriminant;
 use std::time::Duration;
@@ -43,9 +44,10 @@ impl RefusalLog {
     }
 
     fn record_refusal(&mut self, node: &str, command: &Command, refusal: &Refusal, now: Instant) {
-        self.0.retain(|known| known.is_logged || now.since(known.last_at) <= MAX_GAP);
+        self.0.retain(|known| now.since(known.last_at) <= MAX_GAP);
         let has_cause = |known: &RefusedCommand| discriminant(&known.refusal) == discriminant(refusal);
-        if self.0.iter().any(|known| has_cause(known) && known.is_logged) {
+        if let Some(logged) = self.0.iter_mut().find(|known| has_cause(known) && known.is_logged) {
+            logged.last_at = now;
             return;
         }
         let same = self.0.iter().position(|known| has_cause(known) && is_same_kind(&known.command, command));
@@ -78,7 +80,8 @@ impl RefusalLog {
 impl RefusedCommand {
     fn is_ended_by(&self, success: &Command) -> bool {
         let is_same_kind = is_same_kind(&self.command, success);
-        match self.refusal {
+        match &self.refusal {
+            Refusal::NoPermission(Some(reason)) if denies_all_keys(reason) => is_same_kind,
             Refusal::WrongType | Refusal::NoPermission(_) => {
                 is_same_kind && self.command.key() == success.key()
             }
@@ -90,6 +93,12 @@ impl RefusedCommand {
             _ => is_same_kind,
         }
     }
+}
+
+/// Returns whether `NOPERM` is about a command, not about a key. Inside a script, it can depend on the key
+/// whether that command is reached, so the success for another key would prove nothing.
+fn denies_all_keys(reason: &str) -> bool {
+    reason.contains("to run the '") && !reason.contains("in script")
 }
 
 /// Readers have their own script, and only an extension that sets a key needs memory.

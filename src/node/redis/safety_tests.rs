@@ -320,6 +320,19 @@ async fn refused_batch_is_not_repeated_after_its_releases() {
     assert_eq!(rig.calls().await, [""; 0]);
 }
 
+/// Without `+mget`, each batch of renewals is refused, although each single one succeeds.
+#[tokio::test(start_paused = true)]
+async fn only_a_refusal_of_a_single_command_can_cause_a_warning() {
+    for names in [&["a", "b"][..], &["a"]] {
+        let mut rig = Rig::new();
+        rig.send(&names.iter().map(|name| extend(name, TTL)).collect::<Vec<_>>()).await;
+        rig.send(&[release("a", NotifyNext::Yes)]).await;
+        rig.reply("-NOPERM no permission\r\n").await;
+        assert_eq!(rig.answers().len(), 1);
+        assert_eq!(rig.dispatcher.refusals.is_empty(), names.len() > 1, "{names:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_releases_are_sent_first_after_a_reconnect() {
     for notify in [NotifyNext::Yes, NotifyNext::No] {
