@@ -16,6 +16,7 @@ use crate::api::redlock::Redlock;
 use crate::client::kinds::semaphore::Permits;
 use crate::config::{duration, names};
 use crate::error::ConnectError;
+use crate::protocol::quorum::Quorum;
 pub use crate::protocol::readers::{READER_AT_GATE, READERS_AS_HOLDER, WRITER_AT_GATE};
 use crate::protocol::report::{NodeReport, Report};
 pub use crate::protocol::settings::MAX_PERMITS;
@@ -51,6 +52,12 @@ pub async fn notice_new_servers(redlock: &Redlock) -> Duration {
         }
         voters.changed().await.expect("the client has the sender");
     }
+}
+
+/// Whether so many nodes reject the login of this client that no quorum is possible.
+pub fn is_login_rejected(redlock: &Redlock) -> bool {
+    let nodes = &redlock.client.context.nodes;
+    nodes.iter().filter(|node| node.rejects_login()).count() > Quorum::of(nodes.len()).tolerated_failures()
 }
 
 /// Whether too few nodes have confirmed the release of this lock, or of one in its set.

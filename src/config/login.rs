@@ -55,6 +55,14 @@ pub(crate) struct Login {
     pub(crate) password: String,
 }
 
+/// Why there is no login. Contains a string that is ready to be shown.
+#[derive(Debug)]
+pub(crate) enum LoginError {
+    /// The file cannot be read, or the callback has failed.
+    Failed(String),
+    TimedOut(String),
+}
+
 impl LoginSource {
     pub(crate) fn callback<L, E>(ask: impl Fn() -> L + Send + Sync + 'static) -> Self
     where
@@ -88,20 +96,22 @@ impl LoginSource {
     }
 
     /// Asks for the login, and returns a source that repeats the answer for one attempt to connect.
-    pub(crate) async fn pinned(&self, connect_timeout: Option<Duration>) -> Result<Self, String> {
+    pub(crate) async fn pinned(&self, connect_timeout: Option<Duration>) -> Result<Self, LoginError> {
         let login = self.current(connect_timeout).await?;
         let until = Timer::now() + connect_timeout.unwrap_or(PINNED_FOR);
         Ok(LoginSource { origin: self.origin.clone(), pinned: Some((login, until)) })
     }
 
-    /// Returns the login that is valid now. `connect_timeout` is `None` unless the user has set it. An error
-    /// is ready to be shown.
-    pub(crate) async fn current(&self, connect_timeout: Option<Duration>) -> Result<Login, String> {
+    /// Returns the login that is valid now. `connect_timeout` is `None` unless the user has set it.
+    pub(crate) async fn current(&self, connect_timeout: Option<Duration>) -> Result<Login, LoginError> {
         let answer = match connect_timeout {
             Some(limit) => timeout(limit, self.ask()).await,
             None => timeout(MAX_WAIT, self.ask_with_retries()).await,
         };
-        answer.map_err(|_| self.explain_timeout(connect_timeout))?
+        match answer {
+            Ok(login) => login.map_err(LoginError::Failed),
+            Err(_) => Err(LoginError::TimedOut(self.explain_timeout(connect_timeout))),
+        }
     }
 
     /// A slow call looks like one that hangs. So the first call continues, and one retry at a time runs
@@ -242,7 +252,10 @@ mod tests {
     async fn result_of(outcomes: &[Outcome], connect_timeout: Option<Duration>) -> String {
         let (source, calls) = source_with(outcomes);
         let start = Timer::now();
-        let result = source.current(connect_timeout).await.map_or_else(|error| error, |login| login.password);
+        let result = match source.current(connect_timeout).await {
+            Ok(login) => login.password,
+            Err(LoginError::Failed(reason) | LoginError::TimedOut(reason)) => reason,
+        };
         format!("{result} at {:?}, calls: {calls:?}", start.elapsed())
     }
 

@@ -44,7 +44,9 @@ impl NodeLog {
         monitoring::node_connected(node, after.is_up());
         match after {
             ConnectionState::Up(_) => self.reasons.clear(),
-            ConnectionState::Down(reason) | ConnectionState::Unfit(reason) => {
+            ConnectionState::Down(reason)
+            | ConnectionState::LoginRejected(reason)
+            | ConnectionState::Unfit(reason) => {
                 if self.reasons.contains(reason) {
                     return;
                 }
@@ -56,7 +58,9 @@ impl NodeLog {
         match (before, after) {
             (ConnectionState::Connecting(_), ConnectionState::Up(_)) => debug!(node, "node connected"),
             (_, ConnectionState::Up(_)) => info!(node, "node connected again"),
-            (_, ConnectionState::Down(reason)) => warn!(node, reason, "node is not connected"),
+            (_, ConnectionState::Down(reason) | ConnectionState::LoginRejected(reason)) => {
+                warn!(node, reason, "node is not connected");
+            }
             (_, ConnectionState::Unfit(reason)) => error!(node, reason, "node can never vote"),
             (_, ConnectionState::Connecting(_)) => {}
         }

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures::future::join;
-use redlock_quorum::internal::start_client;
+use redlock_quorum::internal::{is_login_rejected, start_client};
 use redlock_quorum::{ConnectError, Redlock, RedlockBuilder};
 use tokio::time::{sleep, timeout, timeout_at};
 
@@ -54,19 +54,21 @@ impl TimeLimit {
     }
 }
 
-/// Connects to the servers. If too few answer, tries again for a while.
+/// Connects to the servers. If too few answer, tries again for a while. Records in `was_login_rejected` the
+/// result of the last attempt that has ended.
 pub(crate) async fn connect(
     builder: &RedlockBuilder,
     limit: TimeLimit,
     verbose: bool,
+    was_login_rejected: &Cell<bool>,
 ) -> Result<Redlock, ConnectError> {
     let now = Instant::now();
     let end = match limit {
-        TimeLimit::Once => return attempt(builder, verbose, &Cell::default()).await,
-        TimeLimit::Never => return try_until(now + CONNECT_FOR, builder, verbose).await,
+        TimeLimit::Once => return attempt(builder, verbose, &Cell::default(), was_login_rejected).await,
+        TimeLimit::Never => return try_until(now + CONNECT_FOR, builder, verbose, was_login_rejected).await,
         TimeLimit::Until(end) => end,
     };
-    let attempts = try_until(end.min(now + CONNECT_FOR), builder, verbose);
+    let attempts = try_until(end.min(now + CONNECT_FOR), builder, verbose, was_login_rejected);
     match timeout_at(end.max(now + FIRST_ATTEMPT).into(), attempts).await {
         Ok(result) => result,
         // The servers are slow, or cannot vote yet. The request for the lock finds out the reason.
@@ -74,7 +76,12 @@ pub(crate) async fn connect(
     }
 }
 
-async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Result<Redlock, ConnectError> {
+async fn try_until(
+    end: Instant,
+    builder: &RedlockBuilder,
+    verbose: bool,
+    was_login_rejected: &Cell<bool>,
+) -> Result<Redlock, ConnectError> {
     let tells_at_once = verbose || std::io::stderr().is_terminal();
     let last_error = RefCell::new(None);
     let are_servers_new = Cell::new(false);
@@ -84,7 +91,7 @@ async fn try_until(end: Instant, builder: &RedlockBuilder, verbose: bool) -> Res
     };
     let attempts = async {
         loop {
-            match attempt(builder, verbose, &are_servers_new).await {
+            match attempt(builder, verbose, &are_servers_new, was_login_rejected).await {
                 Err(error @ ConnectError::NoQuorum { .. }) if Instant::now() + PAUSE < end => {
                     if tells_at_once && last_error.borrow().is_none() {
                         tell(&error);
@@ -115,6 +122,7 @@ async fn attempt(
     builder: &RedlockBuilder,
     verbose: bool,
     are_servers_new: &Cell<bool>,
+    was_login_rejected: &Cell<bool>,
 ) -> Result<Redlock, ConnectError> {
     let (redlock, ready) = start_client(builder.clone())?;
     let notice_new_servers = async {
@@ -130,8 +138,9 @@ async fn attempt(
             }
         }
     };
-    beside(ready, join(notice_new_servers, explain_other_wait)).await?;
-    Ok(redlock)
+    let connected = beside(ready, join(notice_new_servers, explain_other_wait)).await;
+    was_login_rejected.set(is_login_rejected(&redlock));
+    connected.map(|()| redlock)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! What `run` and `once` share: the wait for the lock, the start of the program, and the end without a lock.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::error::Error;
 use std::ffi::OsString;
 use std::future::pending;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use futures::future::join;
-use redlock_quorum::internal::{is_release_unconfirmed, printable};
+use redlock_quorum::internal::{is_login_rejected, is_release_unconfirmed, printable};
 use redlock_quorum::{AcquireError, ConnectError, LockHandle, LossCause, Redlock, RedlockBuilder, RunError};
 use tokio::time::{sleep, timeout};
 
@@ -41,8 +41,9 @@ pub(crate) struct ProgramOptions {
     #[arg(long, value_name = "WHOM", value_enum, default_value_t = ForwardTo::Group)]
     forward_to: ForwardTo,
     /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of
-    /// the wait. It does not run beside a holder that was just seen, or if the servers refuse the lock or the
-    /// record of a job for good
+    /// the wait. It does not run beside a holder that was just seen, or if the servers reject the login, or
+    /// refuse the lock or the record of a job for good. Servers that are out of memory (OOM) count as an
+    /// outage
     #[arg(long, value_name = "ACTION", value_enum, default_value_t = IfUnreachable::Fail)]
     if_unreachable: IfUnreachable,
     /// Print who holds the lock, how long the wait was, why the program does not run, and how a server can
@@ -67,6 +68,9 @@ pub(crate) struct Launch<'a> {
     waits_since: Instant,
     pub(crate) limit: TimeLimit,
     pub(crate) sighting: Sighting,
+    /// As of the last attempt to connect. If the time limit has cut off the next one, the client may never
+    /// get a reply of its own.
+    was_login_rejected: Cell<bool>,
     /// Set when the program starts.
     lock: OnceCell<LockHandle>,
 }
@@ -82,13 +86,14 @@ impl<'a> Launch<'a> {
             waits_since,
             limit,
             sighting: Sighting::default(),
+            was_login_rejected: Cell::new(false),
             lock: OnceCell::new(),
         }
     }
 
     pub(crate) async fn connect(&self, builder: &RedlockBuilder) -> Result<Redlock, ConnectError> {
         warn_if_unexpanded(&self.variables);
-        connect(builder, self.limit, self.options.verbose).await
+        connect(builder, self.limit, self.options.verbose, &self.was_login_rejected).await
     }
 
     /// Whether the program has started under the lock.
@@ -187,6 +192,7 @@ impl<'a> Launch<'a> {
 
     pub(crate) async fn after_run_error(
         &self,
+        redlock: &Redlock,
         error: RunError,
         conflict_exit_code: u8,
     ) -> Result<ExitCode, CommandError> {
@@ -203,6 +209,9 @@ impl<'a> Launch<'a> {
                     ));
                     return Ok(ExitCode::from(conflict_exit_code));
                 }
+                if is_login_rejected(redlock) {
+                    self.was_login_rejected.set(true);
+                }
                 self.fail_or_run_unlocked(error).await
             }
             error => Err(error.into()),
@@ -212,6 +221,10 @@ impl<'a> Launch<'a> {
     async fn fail_or_run_unlocked(&self, error: impl Error) -> Result<ExitCode, CommandError> {
         match self.options.if_unreachable {
             IfUnreachable::Fail => Err(error.into()),
+            // Other machines may have a valid login, and hold the lock.
+            IfUnreachable::Run if self.was_login_rejected.get() => {
+                Err(CommandError(format!("not run, because a rejected login is no outage: {error}")))
+            }
             IfUnreachable::Run => {
                 warn(format_args!("runs the program without a lock: {error}"));
                 Ok(self.run(None).await.exit_code())

@@ -83,7 +83,7 @@ pub(crate) async fn once(
     let watch = join_all(conflicts.iter().map(|lock| launch.sighting.look(&redlock, lock)));
     let outcome = match launch.supervise(&redlock, false, watch, call).await {
         Ok(outcome) => outcome,
-        Err(error) => return launch.after_run_error(error, job_options.conflict_exit_code()).await,
+        Err(error) => return launch.after_run_error(&redlock, error, job_options.conflict_exit_code()).await,
     };
     job_options.explain(&outcome, &job, &lock_name, connection, program.verbose).await;
     match outcome {

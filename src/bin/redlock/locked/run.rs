@@ -69,7 +69,7 @@ pub(crate) async fn run(
             }
             Ok(ExitCode::from(options.conflict_exit_code))
         }
-        Err(error) => launch.after_run_error(error, options.conflict_exit_code).await,
+        Err(error) => launch.after_run_error(&redlock, error, options.conflict_exit_code).await,
     }
 }
 

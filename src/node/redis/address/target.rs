@@ -7,7 +7,7 @@ use std::time::Duration;
 use redis::{ConnectionAddr, ConnectionInfo};
 
 use super::lookup::{Address, ClusterPart, Lookup};
-use crate::config::login::{Login, LoginSource};
+use crate::config::login::{Login, LoginError, LoginSource};
 use crate::node::redis::progress::Progress;
 #[cfg(feature = "tls-no-provider")]
 use crate::node::redis::transport::tls::Tls;
@@ -95,7 +95,7 @@ impl Target {
 
     /// Asks for the logins of this node, and returns the same settings for one attempt to connect. Its
     /// connections use these logins. Later ones, such as a reconnect to a Sentinel, ask again.
-    pub(crate) async fn for_attempt(&self, connect_timeout: Option<Duration>) -> Result<Target, String> {
+    pub(crate) async fn for_attempt(&self, connect_timeout: Option<Duration>) -> Result<Target, LoginError> {
         let pin = async |source: &Option<LoginSource>| match source {
             Some(source) => {
                 self.progress.set_awaits_login();
@@ -118,7 +118,7 @@ impl Target {
     pub(crate) async fn with_current_login(
         &self,
         connect_timeout: Option<Duration>,
-    ) -> Result<Cow<'_, Target>, String> {
+    ) -> Result<Cow<'_, Target>, LoginError> {
         let Some(source) = &self.login else { return Ok(Cow::Borrowed(self)) };
         let Login { username, password } = source.current(connect_timeout).await?;
         let mut login = self.info.redis_settings().clone().set_password(password);

@@ -67,7 +67,7 @@ impl ConfirmedMaster {
         directory: &Directory,
         timeouts: Timeouts,
         notifications: &Notifications,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, HandshakeError> {
         let mut group = Group::new(directory, timeouts, notifications.marker().into());
         let found = async {
             loop {
@@ -80,7 +80,7 @@ impl ConfirmedMaster {
         };
         match timeout_at(timeouts.deadline(), found).await {
             Ok(Some((address, promotion))) => Ok(ConfirmedMaster { address, promotion, group }),
-            _ => Err(group.reason()),
+            _ => Err(group.error()),
         }
     }
 
@@ -120,9 +120,8 @@ pub(crate) struct Established {
     pub(crate) unfit: Option<String>,
 }
 
-/// Makes one attempt to connect to a node: finds its server first, if the address can change. An error is a
-/// text for users, and never contains a password.
-pub(crate) async fn establish(context: &NodeContext) -> Result<Established, String> {
+/// Makes one attempt to connect to a node: finds its server first, if the address can change.
+pub(crate) async fn establish(context: &NodeContext) -> Result<Established, HandshakeError> {
     let notifications = &context.notifications;
     let timeouts = context.timeouts.within(context.timeouts.max_attempt());
     let node = &context.wait_for_login(context.target.for_attempt(timeouts.hard_limit())).await?;
@@ -136,9 +135,8 @@ pub(crate) async fn establish(context: &NodeContext) -> Result<Established, Stri
             ));
             return Ok(Established { link, master: None, unfit });
         }
-        link.promotion =
-            link.ask_for_promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
-        link.confirm_route(timeouts).await.map_err(HandshakeError::into_reason)?;
+        link.promotion = link.ask_for_promotion(notifications, timeouts).await?;
+        link.confirm_route(timeouts).await?;
         return Ok(Established { link, master: None, unfit: None });
     };
     let attempt = || link_to_master(node, directory, timeouts, context);
@@ -147,7 +145,7 @@ pub(crate) async fn establish(context: &NodeContext) -> Result<Established, Stri
         Err(Unconfirmed(_)) if !timeouts.is_hard_limit => attempt().await?,
         result => result,
     }
-    .map_err(|Unconfirmed(reason)| reason)
+    .map_err(|Unconfirmed(reason)| HandshakeError::Because(reason))
 }
 
 /// The confirmation of the master has ended during the handshake. Contains the reason.
@@ -158,17 +156,18 @@ async fn link_to_master(
     directory: &Directory,
     timeouts: Timeouts,
     context: &NodeContext,
-) -> Result<Result<Established, Unconfirmed>, String> {
+) -> Result<Result<Established, Unconfirmed>, HandshakeError> {
     let notifications = &context.notifications;
     node.progress().set(Step::Discovery);
     let mut master = ConfirmedMaster::find(directory, timeouts, notifications).await?;
-    let (server, promotion) = (node.at(&master.address)?, master.promotion);
-    let at_server = |reason: String| format!("{}: {reason}", server.address());
+    let (server, promotion) = (node.at(&master.address).map_err(HandshakeError::Because)?, master.promotion);
+    let at_server = |reason: &str| format!("{}: {reason}", server.address());
+    let failed_at_server = |error: HandshakeError| error.map_reason(at_server);
     let has_other_masters = !master.is_only_one();
     let linked = async {
-        let mut link = link_to(&server, timeouts, notifications).await.map_err(at_server)?;
+        let mut link = link_to(&server, timeouts, notifications).await.map_err(failed_at_server)?;
         if link.info.other_role().is_some() {
-            return Err(at_server("is no longer the master".to_owned()));
+            return Err(HandshakeError::Because(at_server("is no longer the master")));
         }
         link.promotion = match &directory.lookup {
             Lookup::Name(_) => link.info.run_id.is_some().then_some(promotion),
@@ -176,19 +175,19 @@ async fn link_to_master(
                 match votes::agree(part, &server, &mut link, timeouts, context.all.is_read_only).await {
                     Ok(()) => {}
                     Err(Disagreement::Unfit(reason)) => return Ok((link, Some(reason))),
-                    Err(Disagreement::Because(reason)) => return Err(reason),
+                    Err(Disagreement::Because(reason)) => return Err(HandshakeError::Because(reason)),
                 }
                 if link.info.run_id.is_none() && has_other_masters {
                     link.settled_at = Some(SystemClock.now() + SETTLED);
                 }
-                settled_promotion(part, &mut link, notifications, timeouts).await.map_err(at_server)?
+                settled_promotion(part, &mut link, notifications, timeouts).await.map_err(failed_at_server)?
             }
         };
         Ok((link, None))
     };
     let (link, unfit) = tokio::select! {
         biased;
-        reason = master.watch(drop) => return Ok(Err(Unconfirmed(at_server(reason.to_owned())))),
+        reason = master.watch(drop) => return Ok(Err(Unconfirmed(at_server(reason)))),
         linked = linked => linked?,
     };
     Ok(Ok(Established { link, master: Some(master), unfit }))
@@ -209,9 +208,8 @@ async fn settled_promotion(
     link: &mut Link,
     notifications: &Notifications,
     timeouts: Timeouts,
-) -> Result<Option<Promotion>, String> {
-    let stored =
-        link.ask_for_promotion(notifications, timeouts).await.map_err(HandshakeError::into_reason)?;
+) -> Result<Option<Promotion>, HandshakeError> {
+    let stored = link.ask_for_promotion(notifications, timeouts).await?;
     let Some(identity) = link.info.promoted() else { return Ok(None) };
     let (promotion, reason) = match stored {
         Some(stored) => (stored, "less than 2 s ago, so other clients may still use the former master"),
@@ -227,6 +225,6 @@ async fn settled_promotion(
     };
     match promotion.age.checked_sub(SETTLED) {
         Some(age) => Ok(Some(Promotion { age, ..promotion })),
-        None => Err(format!("was promoted {reason}")),
+        None => Err(HandshakeError::Because(format!("was promoted {reason}"))),
     }
 }

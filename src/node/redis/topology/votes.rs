@@ -82,9 +82,8 @@ pub(crate) async fn agree(
     timeouts: Timeouts,
     is_read_only: bool,
 ) -> Result<(), Disagreement> {
-    let at_server = |error: HandshakeError| {
-        Disagreement::Because(format!("{}: {}", server.address(), error.into_reason()))
-    };
+    let at_server =
+        |error: HandshakeError| Disagreement::Because(format!("{}: {}", server.address(), error.reason()));
     if *lock(&part.agreement) == Agreement::Unknown {
         let map = slot_map(&mut link.connection, server, timeouts).await.map_err(at_server)?;
         let votes = Votes { server, map, timeouts };
@@ -242,7 +241,7 @@ impl Votes<'_> {
             let reply = replies.pop().unwrap_or(Wire::Nil);
             Ok((replies.pop().unwrap_or(Wire::Nil), reply))
         };
-        asked.await.map_err(|error: HandshakeError| member.printable(&error.into_reason()))
+        asked.await.map_err(|error: HandshakeError| member.printable(error.reason()))
     }
 
     /// Returns the string in a reply, or `None` for a missing key.

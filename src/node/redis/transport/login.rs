@@ -16,9 +16,13 @@ use crate::node::redis::timeouts::Timeouts;
 const CLOSED: &str = "closed the connection in the handshake: check that the server runs, and whether it needs \
                       TLS (rediss://); behind a proxy such as twemproxy, use the address of the Redis server";
 
+/// How the rejections of a login begin that have only the code `ERR`. Those of `AUTH` come from proxies.
+const REJECTIONS: [&str; 4] =
+    ["DB index is out of range", "SELECT is not allowed", "invalid password", "invalid username-password"];
+
 /// Connects to a Sentinel or a member of a cluster, and logs in. The connection may use RESP2.
 pub(crate) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Connection, HandshakeError> {
-    let target = &*target.with_current_login(timeouts.hard_limit()).await.map_err(HandshakeError::Because)?;
+    let target = &*target.with_current_login(timeouts.hard_limit()).await?;
     Ok(negotiate(target, timeouts, |_| Pipeline::new()).await?.connection)
 }
 
@@ -107,11 +111,12 @@ fn not_logged_in(error: &ServerError, is_hello: bool, target: &Target) -> Handsh
     // For an unknown command, the server repeats the first part of the arguments, which can end within the
     // password. `printable` hides only the whole password.
     let details = error.details().unwrap_or_default().split(", with args").next().unwrap_or_default();
+    let reply = target.printable(&format!("{} {details}", error.code()));
     let has_password = target.info().redis_settings().password().is_some();
     match error.code() {
         // The proxy of Envoy accepts nothing before `AUTH`, not even a `HELLO` with the password.
         "NOAUTH" if is_hello && has_password => HandshakeError::Resp3Missing,
-        "NOAUTH" | "WRONGPASS" => HandshakeError::Because(target.explain_rejection()),
+        "NOAUTH" | "WRONGPASS" => HandshakeError::LoginRejected(target.explain_rejection()),
         // Other errors can be temporary, and must not leave the client without notifications.
         code if is_hello
             && (code == "NOPROTO"
@@ -120,13 +125,15 @@ fn not_logged_in(error: &ServerError, is_hello: bool, target: &Target) -> Handsh
         {
             HandshakeError::Resp3Missing
         }
-        code if details.starts_with("max number of clients") => {
-            let reply = target.printable(&format!("{code} {details}"));
-            HandshakeError::Because(format!(
-                "{reply}: raise maxclients on the server, or close other connections"
-            ))
+        _ if details.starts_with("max number of clients") => HandshakeError::Because(format!(
+            "{reply}: raise maxclients on the server, or close other connections"
+        )),
+        // Protected mode, and a user who may not select the database.
+        "DENIED" | "NOPERM" => HandshakeError::LoginRejected(reply),
+        _ if REJECTIONS.iter().any(|start| details.starts_with(start)) => {
+            HandshakeError::LoginRejected(reply)
         }
-        code => HandshakeError::Because(target.printable(&format!("{code} {details}"))),
+        _ => HandshakeError::Because(reply),
     }
 }
 
@@ -134,14 +141,18 @@ fn not_logged_in(error: &ServerError, is_hello: bool, target: &Target) -> Handsh
 mod tests {
     use super::*;
 
-    fn failure(reply: &str, says_hello: bool) -> String {
+    fn error_for(reply: &str, says_hello: bool) -> HandshakeError {
         let Ok(Wire::ServerError(error)) = redis::parse_redis_value(reply.as_bytes()) else {
             panic!("{reply:?} is no error")
         };
         let target = Target::all(&["redis://app:the%20secret@a".into()]).expect("an address").remove(0);
-        match not_logged_in(&error, says_hello, &target) {
+        not_logged_in(&error, says_hello, &target)
+    }
+
+    fn failure(reply: &str, says_hello: bool) -> String {
+        match error_for(reply, says_hello) {
             HandshakeError::Resp3Missing => "RESP3 is missing".to_owned(),
-            error => error.into_reason(),
+            error => error.reason().to_owned(),
         }
     }
 
@@ -156,6 +167,21 @@ mod tests {
             "-ERR command 'HELLO' is not allowed\r\n",
         ] {
             assert_eq!(failure(reply, true), "RESP3 is missing", "{reply:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_lasting_error_is_a_rejected_login() {
+        for (reply, is_rejected) in [
+            ("-DENIED Redis is running in protected mode\r\n", true),
+            ("-ERR SELECT is not allowed in cluster mode\r\n", true),
+            ("-ERR invalid password\r\n", true),
+            ("-ERR max number of clients reached\r\n", false),
+            ("-LOADING Redis is loading the dataset in memory\r\n", false),
+            ("-BUSY Redis is busy running a script\r\n", false),
+            ("-ERR no upstream host\r\n", false),
+        ] {
+            assert_eq!(error_for(reply, false).is_login_rejected(), is_rejected, "{reply:?}");
         }
     }
 

@@ -5,24 +5,52 @@ use std::io::ErrorKind;
 use redis::{Pipeline, PushKind, Value as Wire};
 
 use super::connection::{BadReply, Connection, Limits, MALFORMED, is_message};
+use crate::config::login::LoginError;
 use crate::node::redis::messages::channel_of_array;
 use crate::node::redis::progress::Step;
 use crate::node::redis::timeouts::{TimedOut, Timeouts};
 
-/// Why a handshake failed.
+/// Why an attempt to connect failed. The strings are for users, and never contain a password.
+#[derive(Debug)]
 pub(crate) enum HandshakeError {
     /// The server does not know `HELLO`, or lacks a part of RESP3.
     Resp3Missing,
     /// The server closed the connection instead of replying.
     Closed(String),
+    /// The user, the password or the database is not accepted, or the password cannot be read. This says
+    /// nothing about the health of the server, which other clients may be using.
+    LoginRejected(String),
     Because(String),
 }
 
 impl HandshakeError {
-    pub(crate) fn into_reason(self) -> String {
+    pub(crate) fn reason(&self) -> &str {
         match self {
-            HandshakeError::Resp3Missing => "does not know HELLO".to_owned(),
-            HandshakeError::Closed(reason) | HandshakeError::Because(reason) => reason,
+            HandshakeError::Resp3Missing => "does not know HELLO",
+            HandshakeError::Closed(reason)
+            | HandshakeError::LoginRejected(reason)
+            | HandshakeError::Because(reason) => reason,
+        }
+    }
+
+    pub(crate) fn is_login_rejected(&self) -> bool {
+        matches!(self, HandshakeError::LoginRejected(_))
+    }
+
+    /// Rewrites the reason. A rejected login stays one.
+    pub(crate) fn map_reason(self, rewrite: impl FnOnce(&str) -> String) -> Self {
+        match self {
+            HandshakeError::LoginRejected(reason) => HandshakeError::LoginRejected(rewrite(&reason)),
+            other => HandshakeError::Because(rewrite(other.reason())),
+        }
+    }
+}
+
+impl From<LoginError> for HandshakeError {
+    fn from(error: LoginError) -> Self {
+        match error {
+            LoginError::Failed(reason) => HandshakeError::LoginRejected(reason),
+            LoginError::TimedOut(reason) => HandshakeError::Because(reason),
         }
     }
 }

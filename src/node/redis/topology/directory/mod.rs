@@ -45,13 +45,13 @@ pub(crate) struct Group {
     key: Arc<[u8]>,
     timeouts: Timeouts,
     /// For each server, the current question.
-    questions: FuturesUnordered<BoxFuture<'static, (DirectoryServer, Result<Answer, String>)>>,
+    questions: FuturesUnordered<BoxFuture<'static, (DirectoryServer, Result<Answer, HandshakeError>)>>,
     /// The addresses of these servers.
     asked: BTreeSet<String>,
     /// Those that have neither answered nor failed yet.
     pub(crate) unheard: BTreeSet<String>,
     /// Why a server did not answer, by its address.
-    failures: BTreeMap<String, String>,
+    failures: BTreeMap<String, HandshakeError>,
     /// The latest answer of each server, by its id, with the address that was asked. One Sentinel can have
     /// several addresses.
     answers: BTreeMap<String, (String, Answer)>,
@@ -177,8 +177,8 @@ impl Group {
         }
         let is_needed = match answer {
             Ok(answer) => self.process(&server, answer),
-            Err(reason) => {
-                self.failures.insert(server.address.clone(), reason);
+            Err(error) => {
+                self.failures.insert(server.address.clone(), error);
                 // Otherwise, each answer of another master would add it again, without a pause.
                 self.is_known_master(&server.address)
             }
@@ -213,7 +213,7 @@ impl Group {
             }
             Err(reason) => {
                 let reason = format!("does not name the other Sentinels: {reason}");
-                self.failures.insert(server.address.clone(), reason);
+                self.failures.insert(server.address.clone(), HandshakeError::Because(reason));
             }
         }
         self.last_size = answer.group_size;
@@ -263,8 +263,25 @@ impl Group {
         })
     }
 
+    /// Returns why no master is confirmed. The login counts as rejected only if no majority of the servers
+    /// could accept it, even if all silent ones came back.
+    pub(crate) fn error(&self) -> HandshakeError {
+        let rejections = self.failures.values().filter(|error| error.is_login_rejected()).count();
+        let is_login_rejected = if self.answers.is_empty() {
+            // A silent server may know more servers, so half of those that were asked prove nothing.
+            2 * rejections > self.failures.len() + self.unheard.len()
+        } else {
+            2 * rejections >= self.size()
+        };
+        if is_login_rejected {
+            HandshakeError::LoginRejected(self.reason())
+        } else {
+            HandshakeError::Because(self.reason())
+        }
+    }
+
     /// Returns what each server said.
-    pub(crate) fn reason(&self) -> String {
+    fn reason(&self) -> String {
         let (kind, group) = match self.lookup {
             Lookup::Name(_) => ("Sentinel", "Sentinels"),
             Lookup::Slot(_) => ("cluster member", "masters of the Redis Cluster"),
@@ -275,8 +292,8 @@ impl Group {
                 "{kind} {address}: timed out during the discovery of the master: check this server{remedy}"
             ));
         }
-        for (address, reason) in &self.failures {
-            reasons.push(format!("{kind} {address}: {reason}"));
+        for (address, error) in &self.failures {
+            reasons.push(format!("{kind} {address}: {}", error.reason()));
         }
         for (address, Answer { master, doubt, .. }) in self.answers.values() {
             reasons.push(format!("{kind} {address}: {master} is the master{doubt}"));
@@ -296,7 +313,12 @@ fn needed_masters(masters: usize) -> usize {
 }
 
 impl DirectoryServer {
-    async fn ask(&mut self, lookup: &Lookup, key: &[u8], timeouts: Timeouts) -> Result<Answer, String> {
+    async fn ask(
+        &mut self,
+        lookup: &Lookup,
+        key: &[u8],
+        timeouts: Timeouts,
+    ) -> Result<Answer, HandshakeError> {
         // A distant server needs more than the node timeout. There is still time to replace a half-open
         // connection.
         let patience = timeouts.within(timeouts.node.max(INTERVAL));
@@ -316,7 +338,7 @@ impl DirectoryServer {
             Ok::<_, HandshakeError>((connection, answer))
         };
         let (connection, answer) =
-            connected.await.map_err(|error| self.target.printable(&error.into_reason()))?;
+            connected.await.map_err(|error| error.map_reason(|reason| self.target.printable(reason)))?;
         self.connection = Some(connection);
         Ok(answer)
     }

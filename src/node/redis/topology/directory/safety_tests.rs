@@ -162,6 +162,30 @@ async fn half_of_the_sentinels_confirm_no_master() {
     assert!(master_of(&[AGREES, AGREES, AGREES, DISAGREES]).await.is_some());
 }
 
+/// `r` rejects the login, `d` is down, and `a` answers. Each of the last kind knows all others.
+#[tokio::test]
+async fn login_is_rejected_only_if_no_majority_can_accept_it() {
+    for (states, is_rejected) in [
+        ("r", true),
+        ("rrd", true),
+        ("rra", true),
+        ("ra", true),
+        ("rd", false),
+        ("rdd", false),
+        ("rda", false),
+    ] {
+        let (fakes, node) = sentinels(&vec![View { others: states.len() - 1, ..AGREES }; states.len()]).await;
+        for (fake, state) in fakes.iter().zip(states.chars()) {
+            match state {
+                'r' => fake.on("HELLO", "-WRONGPASS invalid username-password pair"),
+                'd' => fake.on("HELLO", "-ERR max number of clients reached"),
+                _ => {}
+            }
+        }
+        assert_eq!(ask_all(&node).await.error().is_login_rejected(), is_rejected, "{states}");
+    }
+}
+
 /// A Sentinel that has just started knows no others.
 #[tokio::test]
 async fn largest_reported_group_of_sentinels_counts() {
@@ -287,7 +311,7 @@ async fn promoted_master() -> Arc<Fake> {
 }
 
 async fn refusal(node: &NodeContext) -> String {
-    establish(node).await.err().expect("the master must not be used")
+    establish(node).await.err().expect("the master must not be used").reason().to_owned()
 }
 
 /// Until then, the former master may have granted locks.
