@@ -104,6 +104,22 @@ mod tutorial {
         main().inspect_err(|error| println!("Error: {error:?}")).expect("no error");
     }
 
+    /// The program after the change in the last section.
+    mod strict {
+        #[tokio::test]
+        #[ignore = "a child process of other tests"]
+        async fn helper_main() {
+            let redlock = super::connect().await.expect("a client");
+            super::export(&redlock).await.expect("no error");
+        }
+    }
+
+    #[tokio::test]
+    async fn strict_program_on_a_new_server_gets_the_lock() {
+        let cluster = Cluster::start(1).await;
+        Program::start("tutorial::strict", &cluster.addresses()[0]).prints("writing page 1").await;
+    }
+
     #[tokio::test(start_paused = true)]
     async fn two_exports_run_one_after_the_other() {
         let (nodes, start) = (redlock_quorum::testing::MemoryNodes::new(1), tokio::time::Instant::now());

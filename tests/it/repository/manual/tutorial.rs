@@ -29,3 +29,8 @@ async fn export_stops_when_redis_is_down() {
     let (result, ()) = tokio::join!(export(&redlock), outage);
     assert!(matches!(result, Err(RunError::Lost)));
 }
+
+async fn connect() -> Result<Redlock, Box<dyn std::error::Error>> {
+    let strict = redlock_quorum::RestartProtection::Strict;
+    Ok(RedlockBuilder::from_env()?.restart_protection(strict).connect().await?)
+}
