@@ -23,6 +23,9 @@ impl Kubernetes {
         for file in ["calls", "terminating"] {
             kubernetes.write(file, "");
         }
+        kubernetes.write("context", "staging");
+        kubernetes.write("namespace", "locks");
+        kubernetes.write("ready", "True True True");
         kubernetes
     }
 
@@ -77,6 +80,14 @@ impl Kubernetes {
         for pod in PODS {
             assert_eq!(self.passwords(pod), passwords, "{pod}");
         }
+    }
+
+    fn deleted_pods(&self) -> Vec<String> {
+        self.read("calls")
+            .lines()
+            .filter_map(|call| call.strip_prefix("delete pod "))
+            .map(str::to_owned)
+            .collect()
     }
 }
 
@@ -150,5 +161,23 @@ fn restart_beside_a_missing_server_deletes_no_pod() {
         let output = kubernetes.script("restart-servers").env("FAILING_CALL", failing_call).output();
         assert!(!output.expect("the script runs").status.success());
         assert!(!kubernetes.read("calls").contains("delete"));
+    }
+}
+
+/// A pod has no context, but it has a namespace.
+#[test]
+fn scripts_after_a_switch_keep_their_context_and_namespace() {
+    for (script, step) in [("rotate-password", Some("add")), ("restart-servers", None)] {
+        for (context, switched) in [("staging", "context"), ("staging", "namespace"), ("", "")] {
+            let kubernetes = Kubernetes::new();
+            kubernetes.write("context", context);
+            let output = kubernetes.script(script).args(step).env("SWITCHED", switched).output();
+            let output = output.expect("the script runs");
+            assert!(output.status.success(), "{script}: {output:?}");
+            assert_eq!(kubernetes.deleted_pods(), PODS);
+            for target in kubernetes.read("targets").lines() {
+                assert_eq!(target, format!("{context}/locks"), "{script}");
+            }
+        }
     }
 }
