@@ -181,3 +181,15 @@ fn scripts_after_a_switch_keep_their_context_and_namespace() {
         }
     }
 }
+
+#[test]
+fn restart_after_a_crash_of_an_earlier_server_stops() {
+    for last in [1, 2] {
+        let kubernetes = Kubernetes::new();
+        let output = kubernetes.script("restart-servers").env("CRASH_DURING", PODS[last]).output();
+        let output = output.expect("the script runs");
+        assert_eq!(kubernetes.deleted_pods(), PODS[..=last]);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains("no longer ready"), "{output:?}");
+    }
+}
