@@ -168,20 +168,26 @@ fn scenario_of_one_ttl_warns_with_the_remedy() {
     }
 }
 
-/// Only the last history has more than one lock, and takes them after its faults.
-fn explore_with_rare_locks(exploration: &Exploration) {
+/// Only the last history has more than one lock. It calls `start_rare` after its faults.
+fn explore_with_late_start(exploration: &Exploration, start_rare: impl Fn(&mut Simulation)) {
     let histories = Cell::new(0);
     exploration.run(|simulation| {
         start_holder(simulation, "export", secs(1));
         simulation.run_for(secs(6));
         if histories.replace(histories.get() + 1) == 100 {
             simulation.run_for(secs(60));
-            simulation.start(["rare"], async |process| {
-                drop(process.redlock().mutex("instant").acquire().await);
-                let _ = process.redlock().rwlock("catalog").write().run(|_| sleep(ms(1))).await;
-            });
+            start_rare(simulation);
             simulation.run_for(secs(1));
         }
+    });
+}
+
+fn explore_with_rare_locks(exploration: &Exploration) {
+    explore_with_late_start(exploration, |simulation| {
+        simulation.start(["rare"], async |process| {
+            drop(process.redlock().mutex("instant").acquire().await);
+            let _ = process.redlock().rwlock("catalog").write().run(|_| sleep(ms(1))).await;
+        });
     });
 }
 
@@ -195,6 +201,31 @@ fn helper_explores_rare_locks() {
 fn lock_that_no_fault_has_hit_is_named_in_a_warning() {
     let warning = warning_of("helper_explores_rare_locks");
     assert!(warning.contains("no fault has hit \"redlock:catalog\" as a writer. Take"), "{warning}");
+}
+
+#[test]
+#[ignore = "the body of a child process"]
+fn helper_explores_ids_without_digits() {
+    explore_with_late_start(&Exploration::new(1), |simulation| {
+        for name in [
+            "order/dcbafeed-10b1-426f-9247-bb680e5fe0c8",
+            "order/67e55044-10b1-426f-abcd-bbfacedeadcc",
+            "order-DCBAFEED-FADE-426F-9247-BB680E5FE0C8",
+            "commit/fbadcee",
+            "blob/FBADCEEA.tmp",
+            // These are words, although one has only hex digits, and the other begins with seven.
+            "facade",
+            "feedback/17",
+        ] {
+            start_holder(simulation, name, secs(1));
+        }
+    });
+}
+
+#[test]
+fn uuid_or_hash_without_a_digit_is_not_named_in_a_warning() {
+    let warning = warning_of("helper_explores_ids_without_digits");
+    assert!(warning.contains("has hit \"redlock:facade\" or \"redlock:feedback/17\". Take"), "{warning}");
 }
 
 #[test]

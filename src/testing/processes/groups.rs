@@ -9,6 +9,9 @@ use crate::node::backend::Mode;
 /// Stands for the part of a name that differs within a group.
 const ANY: &str = "*";
 
+/// The length of a short Git hash. Shorter runs of hex digits are often words, such as `facade`.
+const MIN_HASH_LENGTH: usize = 7;
+
 #[derive(Clone)]
 pub(super) struct Group {
     /// Those of the name, and then the mode, because readers and writers run different code.
@@ -37,6 +40,14 @@ impl Group {
     pub(super) fn id(&self) -> GroupId {
         let add = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
         GroupId(self.words.join(" ").bytes().fold(0x811c_9dc5, add))
+    }
+
+    /// Whether its name has a hash, or the first or last word of a UUID, that happens to have only letters.
+    /// Such a lock gets a group of its own, although it protects the same code as those with a digit.
+    pub(super) fn has_hash_without_digit(&self) -> bool {
+        self.words
+            .iter()
+            .any(|word| word.len() >= MIN_HASH_LENGTH && word.bytes().all(|byte| byte.is_ascii_hexdigit()))
     }
 }
 

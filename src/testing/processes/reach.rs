@@ -58,7 +58,8 @@ impl Reach {
 
     /// The same, if no fault has hit some of the groups that were `held`.
     pub(super) fn missed_groups(&self, held: &BTreeMap<GroupId, Group>) -> Option<String> {
-        let missed = held.iter().filter(|(id, _)| !self.hit.contains(id));
+        let missed =
+            held.iter().filter(|(id, group)| !self.hit.contains(id) && !group.has_hash_without_digit());
         let mut names: Vec<_> = missed.map(|(_, group)| &*group.example).collect();
         names.sort_unstable();
         let locks = match names.len() {
