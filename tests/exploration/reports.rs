@@ -48,6 +48,12 @@ fn failure_has_a_timeline_and_is_replayed_by_its_variable() {
 }
 
 #[test]
+fn report_advises_against_pinning_its_seed() {
+    let report = Exploration::new(1).try_run(ignores_losses).expect_err("a bug").to_string();
+    assert!(report.contains("Do not pin this seed with .seeds(..)"), "{report}");
+}
+
+#[test]
 fn scenario_with_outside_state_is_called_not_deterministic() {
     let runs = Cell::new(0);
     let result = Exploration::new(1).try_run(|simulation| {
