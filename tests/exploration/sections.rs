@@ -5,7 +5,7 @@ use std::future::pending;
 use redlock_quorum::testing::{Process, Simulation};
 use tokio::time::sleep;
 
-use crate::{assert_found, assert_passes, ms, secs, warning_of};
+use crate::{assert_found, assert_passes, ms, replay, secs, warning_of};
 
 fn four(simulation: &mut Simulation, program: impl AsyncFn(Process) + 'static) {
     simulation.start(["a", "b", "c", "d"], program);
@@ -109,4 +109,28 @@ fn helper_explores_work_after_a_failed_try() {
 #[test]
 fn section_without_a_lock_passes_with_a_warning() {
     assert!(warning_of("helper_explores_work_after").contains("b enters the section \"x\" without any lock"));
+}
+
+/// Only a fault lets the work fail. The program then ends, so later faults of the seed do not strike.
+#[test]
+#[ignore = "the body of a child process"]
+fn helper_explores_a_section_after_a_loss() {
+    assert_passes(|simulation| {
+        simulation.start(["a"], async |process| {
+            if process.redlock().mutex("x").run(|_lock| sleep(secs(2))).await.is_err() {
+                process.critical_section("x", sleep(secs(1))).await;
+            }
+        });
+        simulation.run_to_end(secs(300));
+    });
+}
+
+#[test]
+fn warning_of_a_section_is_repeated_by_its_replay_string() {
+    let helper = "helper_explores_a_section_after_a_loss";
+    let warning = warning_of(helper);
+    let (_, value) = warning.trim_end().rsplit_once("REDLOCK_TEST_REPLAY=").expect("a replay string");
+    let output = replay(helper, value);
+    assert!(output.contains("warning: a enters the section \"x\" without any lock"), "{output}");
+    assert_eq!(output.matches("warning: ").count(), 1, "{output}");
 }
