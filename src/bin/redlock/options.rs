@@ -131,7 +131,7 @@ Exit codes:
   the code of the program, or 128 + n if signal n ended it
   75   not run: another client holds the lock
   124  the lock was lost, --max-time was over, or the program could not get the terminal
-  125  not run: too few servers answered or can vote, or a setting is invalid
+  125  not run: too few servers answered, accepted the login or can vote, or a setting is invalid
   126  the program cannot be executed
   127  the program was not found
 'once' exits with 0 if another machine runs the program or has run it.
