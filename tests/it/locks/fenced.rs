@@ -351,6 +351,7 @@ async fn jumping_server_clocks_never_repeat_a_fencing_token() {
         redlock
     };
     let (begin, length) = (Instant::now(), Duration::from_secs(8));
+    let grants = std::cell::Cell::new(0);
     let work = async |redlock: Redlock| {
         let mutex =
             redlock.fenced_mutex("job").wait_forever().wait_by(WaitBy::Polling(Duration::from_millis(10)));
@@ -358,6 +359,9 @@ async fn jumping_server_clocks_never_repeat_a_fencing_token() {
         while begin.elapsed() < length {
             let guard = mutex.acquire().await.expect("waits without a timeout");
             let (granted, fence) = (Instant::now(), guard.fencing_token());
+            grants.set(grants.get() + 1);
+            // The first hold waits for an overlap. On a busy machine, the short ones can all miss each other.
+            until("a second holder", async || grants.get() > 1).await;
             tokio::time::sleep(Duration::from_millis(60)).await;
             let released = Instant::now();
             let _ = guard.release().await;
