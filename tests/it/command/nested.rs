@@ -1,6 +1,9 @@
 //! A program under several commands, as in `redlock run a -- redlock run b -- program`.
 
-use std::process::{Child, Stdio};
+use std::io::Read;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use futures::future::join_all;
 use harness::{Cluster, until};
@@ -34,6 +37,18 @@ fn children(command: Pid) -> [Pid; 2] {
         !words.starts_with(b"redlock\0__watchdog")
     });
     children
+}
+
+/// Returns a new process in the group of the watchdog. The system would continue a stopped process if no member of its group had a
+/// living parent outside of it.
+fn stop_watchdog(watchdog: Pid) -> Child {
+    let group = watchdog.as_raw_nonzero().get();
+    let mut member = Command::new("sh");
+    let member = member.args(["-c", "trap '' TERM; echo; exec sleep 60"]).stdout(Stdio::piped());
+    let mut member = member.process_group(group).spawn().expect("started");
+    member.stdout.take().expect("a pipe").read_exact(&mut [0]).expect("it ignores TERM now");
+    kill_process(watchdog, Signal::STOP).expect("it runs");
+    member
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -92,24 +107,62 @@ async fn inner_program_ends_before_the_lock_of_a_dead_command() {
 /// On a busy machine, the inner watchdog can be late. Here it is stopped until the outer command has killed its own group.
 #[tokio::test]
 async fn outer_lock_is_kept_until_a_late_inner_watchdog_has_run() {
-    use std::os::unix::process::CommandExt;
-
     let cluster = Cluster::start(1).await;
     let (command, group) = start(&cluster, &["run job --ttl 20s", "run b"], &[]).await;
     let [outer_watchdog, inner] = children(Pid::from_child(&command));
     let [inner_watchdog, _] = children(inner);
-    // The system would continue a stopped process if no member of its group had a living parent outside of it.
-    let mut member = std::process::Command::new("sleep");
-    let member = member.arg("60").process_group(group.cast_signed()).spawn().expect("started");
-    kill_process(inner_watchdog, Signal::STOP).expect("it runs");
+    let member = stop_watchdog(inner_watchdog);
     kill_process(inner, Signal::KILL).expect("it runs");
     let outer_watchdog = outer_watchdog.as_raw_nonzero().to_string();
     until("the outer group is killed", async || group_of(&outer_watchdog).is_none()).await;
     // A release would be an event, but its absence is none.
-    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
     let is_kept = end_of_lock(&cluster).await.is_some();
     kill_process_group(inner_watchdog, Signal::CONT).expect("it runs");
     output_of(command).await;
     assert!(is_kept && processes_of(group).is_empty());
     output_of(member).await;
+}
+
+/// The script lives until the late inner watchdog kills it.
+#[tokio::test]
+async fn killed_nested_script_starts_no_next_line() {
+    let steps = [("sh", "timeout 60"), ("bash", "timeout 60"), ("bash", "set -m;")];
+    join_all(steps.map(async |(shell, prefix)| {
+        let cluster = Cluster::start(1).await;
+        let next = cluster.servers[0].directory().join("next");
+        let script = format!(r#"trap : TERM HUP; {prefix} "$@"; : >"$0""#);
+        let wrapper = [shell, "-c", &script, next.to_str().expect("UTF-8")];
+        let (command, step) = start(&cluster, &["run job --ttl 20s --grace 1s", "run b"], &wrapper).await;
+        let [outer_watchdog, inner] = children(Pid::from_child(&command));
+        let [inner_watchdog, _] = children(inner);
+        let member = stop_watchdog(inner_watchdog);
+        kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
+        let outer_watchdog = outer_watchdog.as_raw_nonzero().to_string();
+        until("the outer group is killed", async || group_of(&outer_watchdog).is_none()).await;
+        // The next line would be an event, but its absence is none.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        kill_process(inner_watchdog, Signal::CONT).expect("it runs");
+        output_of(command).await;
+        output_of(member).await;
+        assert!(!next.exists(), "{shell}: {script}");
+        assert!(processes_of(step).is_empty(), "{shell}: {script}");
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn nested_step_is_killed_although_its_watchdog_hangs() {
+    let cluster = Cluster::start(1).await;
+    let wrapper = ["sh", "-c", r#"trap : TERM; timeout 60 "$@"; exit"#, "sh"];
+    let (command, step) = start(&cluster, &["run job --grace 1s", "run b"], &wrapper).await;
+    let [_, inner] = children(Pid::from_child(&command));
+    let [inner_watchdog, _] = children(inner);
+    let member = stop_watchdog(inner_watchdog);
+    kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
+    output_of(command).await;
+    let rest = processes_of(step);
+    kill_process(inner_watchdog, Signal::CONT).expect("it runs");
+    output_of(member).await;
+    assert!(rest.is_empty(), "{rest:?}");
 }
