@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use harness::cluster::RedisCluster;
 use harness::proxy::Proxy;
-use harness::sentinels::Watched;
+use harness::sentinels::{MASTER, Sentinel, Watched};
 use harness::{Cluster, PROMPT, Server, soon, until};
 use tokio::process::Command;
 
@@ -112,4 +112,53 @@ async fn rejection_by_a_redis_cluster_starts_no_program() {
         let address = cluster.address().replace("://", "://nobody:old@") + votes;
         assert_eq!(outcome(command(&address, NONBLOCK)).await, Outcome::Rejected, "{address}");
     }
+}
+
+#[tokio::test]
+async fn denied_discovery_counts_on_a_majority_of_the_sentinels() {
+    let mut watched = Watched::start(3, Duration::from_secs(30)).await;
+    let address = watched.address() + "&sentinel_username=app";
+    let set_user = async |sentinel: &Sentinel, rules: &str| {
+        sentinel.type_in::<()>(&format!("ACL SETUSER app on >guard {rules}")).await.expect("valid");
+    };
+    // They still name the master, although they deny `SENTINEL SENTINELS`.
+    for sentinel in &watched.sentinels {
+        set_user(sentinel, "+sentinel|myid +sentinel|master").await;
+    }
+    set_user(&watched.sentinels[0], "-@all").await;
+    assert_eq!(outcome(command(&address, "run a")).await, Outcome::Locked);
+    drop(watched.sentinels.pop());
+    assert_eq!(outcome(command(&address, NONBLOCK)).await, Outcome::Unlocked);
+    set_user(&watched.sentinels[1], "-@all +sentinel|myid").await;
+    assert_eq!(outcome(command(&address, NONBLOCK)).await, Outcome::Rejected);
+}
+
+#[tokio::test]
+async fn wrong_master_name_counts_as_an_outage() {
+    let watched = Watched::start(1, Duration::from_secs(30)).await;
+    let address = watched.address().replace(MASTER, "other");
+    assert_eq!(outcome(command(&address, NONBLOCK)).await, Outcome::Unlocked);
+    let mut status = Command::new(env!("CARGO_BIN_EXE_redlock"));
+    let output = soon(PROMPT, status.env("REDLOCK_NODES", address).arg("status").output()).await;
+    assert!(!output.expect("started").status.success(), "status must show the mistake");
+}
+
+#[tokio::test]
+async fn denied_slots_or_key_of_the_votes_starts_no_program() {
+    let cluster = RedisCluster::start(3, Duration::from_secs(15)).await;
+    let address = cluster.address().replace("://", "://app:secret@");
+    let set_user = async |member: &Server, rules: &str| {
+        member.type_in::<()>(&format!("ACL SETUSER app reset on >secret ~* &* +@all {rules}")).await;
+    };
+    for rules in ["-cluster", "resetkeys ~{redlock*}redlock*", "-set"] {
+        join_all(cluster.members().map(|member| set_user(member, rules))).await;
+        for votes in ["", "?votes=3"] {
+            let outcome = outcome(command(&format!("{address}{votes}"), NONBLOCK)).await;
+            assert_eq!(outcome, Outcome::Rejected, "{rules} {votes}");
+        }
+    }
+    // The others name the master of the only vote, which is then asked for the slots, too.
+    join_all(cluster.members().map(|member| set_user(member, "+cluster"))).await;
+    set_user(&cluster.masters[0], "-cluster").await;
+    assert_eq!(outcome(command(&address, NONBLOCK)).await, Outcome::Rejected);
 }

@@ -175,7 +175,7 @@ async fn link_to_master(
                 match votes::agree(part, &server, &mut link, timeouts, context.all.is_read_only).await {
                     Ok(()) => {}
                     Err(Disagreement::Unfit(reason)) => return Ok((link, Some(reason))),
-                    Err(Disagreement::Because(reason)) => return Err(HandshakeError::Because(reason)),
+                    Err(Disagreement::Failed(error)) => return Err(error),
                 }
                 if link.info.run_id.is_none() && has_other_masters {
                     link.settled_at = Some(SystemClock.now() + SETTLED);

@@ -53,15 +53,15 @@ fn copy_key(tag: &HashTag) -> String {
 pub(crate) enum Disagreement {
     /// No lock is possible until an operator changes the cluster or the address.
     Unfit(String),
-    Because(String),
+    Failed(HandshakeError),
 }
 
 /// What the master of the key has answered.
 enum Stored {
     Number(String),
     /// Contains why the client has not stored its own number.
-    Missing(String),
-    Refused(String),
+    Missing(HandshakeError),
+    Refused(HandshakeError),
 }
 
 /// Reads the keys of one cluster. All errors are texts for users.
@@ -82,8 +82,9 @@ pub(crate) async fn agree(
     timeouts: Timeouts,
     is_read_only: bool,
 ) -> Result<(), Disagreement> {
-    let at_server =
-        |error: HandshakeError| Disagreement::Because(format!("{}: {}", server.address(), error.reason()));
+    let at_server = |error: HandshakeError| {
+        Disagreement::Failed(error.map_reason(|reason| format!("{}: {reason}", server.address())))
+    };
     if *lock(&part.agreement) == Agreement::Unknown {
         let map = slot_map(&mut link.connection, server, timeouts).await.map_err(at_server)?;
         let votes = Votes { server, map, timeouts };
@@ -148,7 +149,7 @@ impl Votes<'_> {
         let found = select_ok([by_key.boxed(), by_copy.boxed()]).await.ok().map(|(found, _)| found);
         let master = self.master_of(tag).map_or_else(|_| String::new(), |master| format!(" on {master}"));
         let key = format!("{}{master}", key(tag));
-        Err(Disagreement::Because(match found {
+        Err(Disagreement::Failed(match found {
             Some((Stored::Number(number), agreement)) if number == part.votes.to_string() => {
                 return Ok(agreement);
             }
@@ -167,10 +168,12 @@ impl Votes<'_> {
                 )));
             }
             Some((Stored::Missing(_), _)) if is_read_only => return Ok(Agreement::Unknown),
-            Some((Stored::Missing(reason), _)) => format!("cannot store {key}: {reason}"),
-            Some((Stored::Refused(reason), _)) => format!("cannot read {key}: {reason}"),
-            None if part.votes == 3 => format!("cannot read {key}, or two of its copies: {failure}"),
-            None => format!("cannot read {key}: {failure}"),
+            Some((Stored::Missing(error), _)) => error.map_reason(|why| format!("cannot store {key}: {why}")),
+            Some((Stored::Refused(error), _)) => error.map_reason(|why| format!("cannot read {key}: {why}")),
+            None if part.votes == 3 => {
+                HandshakeError::Because(format!("cannot read {key}, or two of its copies: {failure}"))
+            }
+            None => HandshakeError::Because(format!("cannot read {key}: {failure}")),
         }))
     }
 
@@ -188,9 +191,11 @@ impl Votes<'_> {
         let Some(importing) = importing_server(&reply, master) else {
             return match (self.number(&reply), self.number(&stored)) {
                 (Ok(Some(number)), _) => Ok(Stored::Number(number)),
-                (Ok(None), Err(refusal)) => Ok(Stored::Missing(with_remedy(&refusal))),
-                (Ok(None), Ok(_)) => Ok(Stored::Missing("it was deleted at once".to_owned())),
-                (Err(refusal), _) if refusal.is_permanent() => Ok(Stored::Refused(with_remedy(&refusal))),
+                (Ok(None), Err(refusal)) => Ok(Stored::Missing(refused_key(&refusal))),
+                (Ok(None), Ok(_)) => {
+                    Ok(Stored::Missing(HandshakeError::Because("it was deleted at once".to_owned())))
+                }
+                (Err(refusal), _) if refusal.is_permanent() => Ok(Stored::Refused(refused_key(&refusal))),
                 (Err(refusal), _) => Err(refusal.to_string()),
             };
         };
@@ -200,7 +205,7 @@ impl Votes<'_> {
         let (asking, reply) = asked.map_err(|reason| format!("{open_slot} ({importing}: {reason})"))?;
         match self.number(&asking).and(self.number(&reply)) {
             Ok(Some(number)) => Ok(Stored::Number(number)),
-            Ok(None) => Ok(Stored::Missing(open_slot)),
+            Ok(None) => Ok(Stored::Missing(HandshakeError::Because(open_slot))),
             Err(refusal) => Err(format!("{open_slot} ({importing}: {refusal})")),
         }
     }
@@ -251,6 +256,14 @@ impl Votes<'_> {
             Wire::BulkString(number) => Ok(Some(String::from_utf8_lossy(number).into_owned())),
             _ => Ok(None),
         }
+    }
+}
+
+/// A missing ACL permission counts as a rejected login, because clients with another user can use the key.
+fn refused_key(refusal: &Refusal) -> HandshakeError {
+    match refusal {
+        Refusal::NoPermission(_) => HandshakeError::LoginRejected(with_remedy(refusal)),
+        _ => HandshakeError::Because(with_remedy(refusal)),
     }
 }
 

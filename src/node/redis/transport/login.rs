@@ -16,9 +16,15 @@ use crate::node::redis::timeouts::Timeouts;
 const CLOSED: &str = "closed the connection in the handshake: check that the server runs, and whether it needs \
                       TLS (rediss://); behind a proxy such as twemproxy, use the address of the Redis server";
 
-/// How the rejections of a login begin that have only the code `ERR`. Those of `AUTH` come from proxies.
-const REJECTIONS: [&str; 4] =
-    ["DB index is out of range", "SELECT is not allowed", "invalid password", "invalid username-password"];
+/// How the rejections of a login begin that have only the code `ERR`, in lower case. The last three come
+/// from other servers and proxies.
+const REJECTIONS: [&str; 5] = [
+    "db index is out of range",
+    "select is not allowed",
+    "only 0th database is supported",
+    "invalid password",
+    "invalid username-password",
+];
 
 /// Connects to a Sentinel or a member of a cluster, and logs in. The connection may use RESP2.
 pub(crate) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Connection, HandshakeError> {
@@ -130,7 +136,7 @@ fn not_logged_in(error: &ServerError, is_hello: bool, target: &Target) -> Handsh
         )),
         // Protected mode, and a user who may not select the database.
         "DENIED" | "NOPERM" => HandshakeError::LoginRejected(reply),
-        _ if REJECTIONS.iter().any(|start| details.starts_with(start)) => {
+        _ if REJECTIONS.iter().any(|start| details.to_ascii_lowercase().starts_with(start)) => {
             HandshakeError::LoginRejected(reply)
         }
         _ => HandshakeError::Because(reply),
@@ -176,6 +182,8 @@ mod tests {
             ("-DENIED Redis is running in protected mode\r\n", true),
             ("-ERR SELECT is not allowed in cluster mode\r\n", true),
             ("-ERR invalid password\r\n", true),
+            ("-ERR Invalid password\r\n", true),
+            ("-ERR Only 0th database is supported! Selected DB: 1\r\n", true),
             ("-ERR max number of clients reached\r\n", false),
             ("-LOADING Redis is loading the dataset in memory\r\n", false),
             ("-BUSY Redis is busy running a script\r\n", false),

@@ -17,8 +17,9 @@ pub(crate) enum HandshakeError {
     Resp3Missing,
     /// The server closed the connection instead of replying.
     Closed(String),
-    /// The user, the password or the database is not accepted, or the password cannot be read. This says
-    /// nothing about the health of the server, which other clients may be using.
+    /// The user, the password or the database is not accepted, the password cannot be read, or the user lacks
+    /// an ACL permission for the discovery. This says nothing about the health of the server, which other
+    /// clients may be using.
     LoginRejected(String),
     Because(String),
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use redis::{Pipeline, Value as Wire};
+use redis::{Pipeline, ServerError, Value as Wire};
 use tokio::time::sleep;
 
 use super::cluster::{SlotMap, moved_to};
@@ -425,16 +425,25 @@ pub(crate) async fn slot_map(
     }
     match Reader::default().read(&reply) {
         Ok(Some((Wire::ServerError(error), _))) => {
-            let details = error.details().unwrap_or_default();
-            Err(HandshakeError::Because(if details.contains("cluster support disabled") {
+            if !error.details().is_some_and(|details| details.contains("cluster support disabled")) {
+                return Err(refused_discovery(&error));
+            }
+            Err(HandshakeError::Because(
                 "is not in a Redis Cluster: write redis:// instead of redis+cluster://; behind a proxy such as \
                  Envoy, use the address of the Redis server"
-                    .to_owned()
-            } else {
-                format!("{} {details}", error.code())
-            }))
+                    .to_owned(),
+            ))
         }
         _ => Err(MALFORMED.into()),
+    }
+}
+
+/// A missing ACL permission counts as a rejected login, because clients with another user find the master.
+fn refused_discovery(error: &ServerError) -> HandshakeError {
+    let reason = format!("{} {}", error.code(), error.details().unwrap_or_default());
+    match error.code() {
+        "NOPERM" => HandshakeError::LoginRejected(reason),
+        _ => HandshakeError::Because(reason),
     }
 }
 
@@ -463,11 +472,11 @@ async fn ask_sentinel(
     let mut replies = Vec::new();
     ask(connection, &questions, &mut replies, timeouts).await?;
     let refusal = |reply: &Wire| match reply {
-        Wire::ServerError(error) => Some(format!("{} {}", error.code(), error.details().unwrap_or_default())),
+        Wire::ServerError(error) => Some(refused_discovery(error)),
         _ => None,
     };
-    if let Some(reason) = replies[..2].iter().find_map(refusal) {
-        return Err(HandshakeError::Because(reason));
+    if let Some(error) = replies[..2].iter().find_map(refusal) {
+        return Err(error);
     }
     let told = |name| field(&replies[1], name).ok_or(MALFORMED);
     let (age, doubt) = age_of_master(&told("flags")?, told("role-reported-time")?.parse()?);
@@ -482,7 +491,7 @@ async fn ask_sentinel(
         epoch: told("config-epoch")?.parse()?,
         group_size: told("quorum")?.parse::<usize>()?.max(others.saturating_add(1)),
         others: match refusal(&replies[2]) {
-            Some(reason) => Err(reason),
+            Some(error) => Err(error.reason().to_owned()),
             None => Ok(replies[2].as_sequence().unwrap_or_default().iter().filter_map(other).collect()),
         },
     })
