@@ -5,6 +5,8 @@
 //! mistake is noticed at once: the server checks user names and passwords, and the system checks the paths of
 //! files.
 
+use crate::protocol::text::printable;
+
 /// The name of each setting in a file and in the environment. The nodes are read separately.
 pub(crate) const NAMES: [(&str, &str); 21] = [
     ("password_file", "REDLOCK_PASSWORD_FILE"),
@@ -65,12 +67,13 @@ pub(crate) fn misspelled(variable: &str) -> Option<&'static str> {
     known().find(|name| strsim::osa_distance(name, variable) == 1)
 }
 
-/// Returns each misspelled variable of this process, and the name that was probably meant.
+/// Returns each misspelled variable of this process, and the name that was probably meant. The first is
+/// escaped, because its wrong letter can be invisible, such as the byte order mark of an env file.
 pub(crate) fn misspelled_variables() -> impl Iterator<Item = (String, &'static str)> {
     std::env::vars_os().filter_map(|(name, _)| {
         let name = name.into_string().ok()?;
         let meant = misspelled(&name)?;
-        Some((name, meant))
+        Some((printable(&name), meant))
     })
 }
 

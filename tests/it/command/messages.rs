@@ -197,6 +197,8 @@ async fn variables_without_effect_and_an_empty_namespace_cause_a_warning() {
     );
     let [_, error] = run(&[("REDLOCK_NODES", &nodes), ("REDLOCK_NAMSPACE", "billing")], &RUN);
     assert!(error.contains("REDLOCK_NAMSPACE has no effect: the setting is REDLOCK_NAMESPACE"), "{error}");
+    let [_, error] = run(&[("REDLOCK_NODES", &nodes), ("\u{feff}REDLOCK_NAMESPACE", "billing")], &RUN);
+    assert!(error.contains(r"the variable \u{feff}REDLOCK_NAMESPACE has no effect"), "{error}");
     let [_, error] = run(&[("REDLOCK_NODE", &nodes), ("REDLOCK_NAMESPACE", "billing")], &RUN);
     assert!(error.contains("REDLOCK_NODE has no effect: the setting is REDLOCK_NODES"), "{error}");
     assert!(error.contains("REDLOCK_NAMESPACE has no effect, because REDLOCK_NODES is not set"), "{error}");
