@@ -7,9 +7,9 @@ const DROPPED_WRITES: &str = "has probably dropped writes when it replayed its a
     because the user default lacks ACL permissions (INFO shows unexpected_error_replies)";
 const DROPPED_WRITES_REMEDY: &str = "configure `user default off ~* &* +@all`, and restart the \
     server; until then, it can lose locks in a restart, and appendfsync_always is ignored";
-pub(crate) const EVICTION_REMEDY: &str = "set maxmemory-policy noeviction: if a lock is evicted, a second \
-    client can get it; with a known maxmemory, fenced locks and elections are refused unless allow_eviction \
-    accepts this risk";
+pub(crate) const EVICTION_REMEDY: &str = "set maxmemory-policy noeviction, and restart the clients: if a \
+    lock is evicted, a second client can get it; with a known maxmemory, fenced locks and elections are \
+    refused unless allow_eviction accepts this risk";
 
 #[derive(PartialEq)]
 pub(crate) enum Risk {

@@ -69,6 +69,17 @@ async fn diagnose_names_why_a_server_refuses_locks() {
     }
 }
 
+#[tokio::test]
+async fn advice_for_a_master_with_replicas_promises_no_cure() {
+    let (cluster, replica) = tokio::join!(Cluster::start(1), Server::start());
+    let redlock = cluster.redlock().await;
+    replica.follow(&cluster.servers[0]).await;
+    let diagnosis = format!("{:#}", redlock.diagnose().await);
+    for advice in ["stop the former master", "only makes two holders less likely"] {
+        assert!(diagnosis.contains(advice), "{diagnosis}");
+    }
+}
+
 /// Monitoring may call `diagnose` all the time, also while locks are held.
 #[tokio::test]
 async fn diagnose_changes_nothing_on_the_server() {
