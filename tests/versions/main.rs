@@ -1,5 +1,5 @@
 //! During an upgrade, several versions of the library use the same servers. Here, the released versions and the present one work side by side.
-//! `tests/released/commits` names the released versions, and `build` builds them.
+//! `list` selects the versions from `tests/released/commits`, and `build` builds them.
 #![cfg(all(target_os = "linux", feature = "cli"))]
 
 mod client;
@@ -9,6 +9,7 @@ mod format_5;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
@@ -27,7 +28,13 @@ const LIMIT: Duration = Duration::from_secs(60);
 const RESERVING: &str = "21a7e39";
 
 fn released_versions() -> impl Iterator<Item = &'static str> {
-    include_str!("../released/commits").lines().map(|commit| &commit[..7])
+    static LIST: LazyLock<String> = LazyLock::new(|| {
+        let output =
+            Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/versions/list")).output().expect("bash");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).expect("UTF-8")
+    });
+    LIST.lines()
 }
 
 /// Builds the released versions. Returns the folder with their programs.

@@ -11,7 +11,7 @@
 //! make no progress. A cell `Shipped/` counts as three.
 //!
 //! `--load` names the load of a released version, which `tests/versions/build` builds. `--released` names the
-//! folder that this script prints: a mutex of each released version then competes with the [readers].
+//! folder that this script prints, with `REDLOCK_TEST_SIZE=full`: a mutex of each released version then competes with the [readers].
 //!
 //! The matrix needs `redis-server` 7 or later, or the server program in `REDLOCK_TEST_SERVER`. The cells
 //! `Shipped/` also run on Redis 6.2.
