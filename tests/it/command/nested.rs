@@ -124,16 +124,21 @@ async fn outer_lock_is_kept_until_a_late_inner_watchdog_has_run() {
     output_of(member).await;
 }
 
+/// At its KILL, the first command knows the steps from an earlier scan, and the second one must still find them.
+const OUTER: [&str; 2] =
+    ["run job --ttl 20s --grace 1s", "run job --ttl 20s --grace 1s --forward-to program"];
+
 /// The script lives until the late inner watchdog kills it.
 #[tokio::test]
 async fn killed_nested_script_starts_no_next_line() {
     let steps = [("sh", "timeout 60"), ("bash", "timeout 60"), ("bash", "set -m;")];
-    join_all(steps.map(async |(shell, prefix)| {
+    let cases = OUTER.into_iter().flat_map(|outer| steps.map(|step| (outer, step)));
+    join_all(cases.map(async |(outer, (shell, prefix))| {
         let cluster = Cluster::start(1).await;
         let next = cluster.servers[0].directory().join("next");
         let script = format!(r#"trap : TERM HUP; {prefix} "$@"; : >"$0""#);
         let wrapper = [shell, "-c", &script, next.to_str().expect("UTF-8")];
-        let (command, step) = start(&cluster, &["run job --ttl 20s --grace 1s", "run b"], &wrapper).await;
+        let (command, step) = start(&cluster, &[outer, "run b"], &wrapper).await;
         let [outer_watchdog, inner] = children(Pid::from_child(&command));
         let [inner_watchdog, _] = children(inner);
         let member = stop_watchdog(inner_watchdog);
@@ -145,24 +150,27 @@ async fn killed_nested_script_starts_no_next_line() {
         kill_process(inner_watchdog, Signal::CONT).expect("it runs");
         output_of(command).await;
         output_of(member).await;
-        assert!(!next.exists(), "{shell}: {script}");
-        assert!(processes_of(step).is_empty(), "{shell}: {script}");
+        assert!(!next.exists(), "{outer}: {shell}: {script}");
+        assert!(processes_of(step).is_empty(), "{outer}: {shell}: {script}");
     }))
     .await;
 }
 
 #[tokio::test]
 async fn nested_step_is_killed_although_its_watchdog_hangs() {
-    let cluster = Cluster::start(1).await;
-    let wrapper = ["sh", "-c", r#"trap : TERM; timeout 60 "$@"; exit"#, "sh"];
-    let (command, step) = start(&cluster, &["run job --grace 1s", "run b"], &wrapper).await;
-    let [_, inner] = children(Pid::from_child(&command));
-    let [inner_watchdog, _] = children(inner);
-    let member = stop_watchdog(inner_watchdog);
-    kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
-    output_of(command).await;
-    let rest = processes_of(step);
-    kill_process(inner_watchdog, Signal::CONT).expect("it runs");
-    output_of(member).await;
-    assert!(rest.is_empty(), "{rest:?}");
+    join_all(OUTER.map(async |outer| {
+        let cluster = Cluster::start(1).await;
+        let wrapper = ["sh", "-c", r#"trap : TERM; timeout 60 "$@"; exit"#, "sh"];
+        let (command, step) = start(&cluster, &[outer, "run b"], &wrapper).await;
+        let [_, inner] = children(Pid::from_child(&command));
+        let [inner_watchdog, _] = children(inner);
+        let member = stop_watchdog(inner_watchdog);
+        kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
+        output_of(command).await;
+        let rest = processes_of(step);
+        kill_process(inner_watchdog, Signal::CONT).expect("it runs");
+        output_of(member).await;
+        assert!(rest.is_empty(), "{outer}: {rest:?}");
+    }))
+    .await;
 }
