@@ -162,3 +162,16 @@ async fn denied_slots_or_key_of_the_votes_starts_no_program() {
     set_user(&cluster.masters[0], "-cluster").await;
     assert_eq!(outcome(command(&address, NONBLOCK)).await, Outcome::Rejected);
 }
+
+#[tokio::test]
+async fn denied_copies_of_the_votes_count_while_their_key_is_down() {
+    let mut cluster = RedisCluster::start(3, Duration::from_secs(300)).await;
+    let address = cluster.address().replace("://", "://locks:secret@") + "?votes=3";
+    assert_eq!(outcome(command(&address, "run a")).await, Outcome::Locked);
+    cluster.masters[0].kill();
+    cluster.replicas[0].kill();
+    for (master, expected) in cluster.masters[1..].iter().zip([Outcome::Unlocked, Outcome::Rejected]) {
+        master.type_in::<()>("ACL SETUSER locks resetkeys").await;
+        assert_eq!(outcome(command(&address, NONBLOCK)).await, expected);
+    }
+}

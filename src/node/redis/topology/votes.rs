@@ -142,9 +142,10 @@ impl Votes<'_> {
                 let _ = failed.send(());
             })
         };
+        let mut denied_copies = Vec::new();
         let by_copy = async {
             let _ = timeout(self.patience(), has_failed).await;
-            Ok((Stored::Number(self.without_master(part).await?), Agreement::ByCopy))
+            Ok((Stored::Number(self.without_master(part, &mut denied_copies).await?), Agreement::ByCopy))
         };
         let found = select_ok([by_key.boxed(), by_copy.boxed()]).await.ok().map(|(found, _)| found);
         let master = self.master_of(tag).map_or_else(|_| String::new(), |master| format!(" on {master}"));
@@ -170,6 +171,8 @@ impl Votes<'_> {
             Some((Stored::Missing(_), _)) if is_read_only => return Ok(Agreement::Unknown),
             Some((Stored::Missing(error), _)) => error.map_reason(|why| format!("cannot store {key}: {why}")),
             Some((Stored::Refused(error), _)) => error.map_reason(|why| format!("cannot read {key}: {why}")),
+            None if denied_copies.len() >= 2 => refused_key(&denied_copies[0])
+                .map_reason(|why| format!("cannot read {key} ({failure}), or two of its copies: {why}")),
             None if part.votes == 3 => {
                 HandshakeError::Because(format!("cannot read {key}, or two of its copies: {failure}"))
             }
@@ -210,8 +213,9 @@ impl Votes<'_> {
         }
     }
 
-    /// Returns the number from a replica of the key, or from two copies.
-    async fn without_master(&self, part: &ClusterPart) -> Result<String, ()> {
+    /// Returns the number from a replica of the key, or from two copies. Adds each `NOPERM` for a copy to
+    /// `denied`.
+    async fn without_master(&self, part: &ClusterPart, denied: &mut Vec<Refusal>) -> Result<String, ()> {
         let replicas = self.map.servers_of(part.shared_tag.slot()).iter().skip(1);
         let at_replicas = replicas.map(|replica| self.read(&replica.address, key(&part.shared_tag)).boxed());
         let copies = async {
@@ -219,18 +223,23 @@ impl Votes<'_> {
             let copies = tags.filter_map(|tag| Some(self.read(self.master_of(&tag).ok()?, copy_key(&tag))));
             let (mut copies, mut threes) = (copies.collect::<FuturesUnordered<_>>(), 0);
             while threes < 2 {
-                threes += usize::from(copies.next().await.ok_or(())?.is_ok_and(|number| number == "3"));
+                match copies.next().await.ok_or(None)? {
+                    Ok(number) if number == "3" => threes += 1,
+                    Err(Some(refusal @ Refusal::NoPermission(_))) => denied.push(refusal),
+                    _ => {}
+                }
             }
             Ok("3".to_owned())
         };
         let sources: Vec<_> = at_replicas.chain([copies.boxed()]).collect();
-        select_ok(sources).await.map(|(number, _)| number)
+        select_ok(sources).await.map(|(number, _)| number).map_err(drop)
     }
 
-    /// Reads a key from a master or a replica. Fails if it is missing.
-    async fn read(&self, member: &Address, key: String) -> Result<String, ()> {
-        let (_, reply) = self.get(member, Some(cmd("READONLY")), &key).await.map_err(drop)?;
-        self.number(&reply).ok().flatten().ok_or(())
+    /// Reads a key from a master or a replica. Fails without a refusal if the key is missing, or the member
+    /// is unreachable.
+    async fn read(&self, member: &Address, key: String) -> Result<String, Option<Refusal>> {
+        let (_, reply) = self.get(member, Some(cmd("READONLY")), &key).await.map_err(|_| None)?;
+        self.number(&reply)?.ok_or(None)
     }
 
     /// Connects to a member, and returns its replies to `before` and to `GET`.
