@@ -143,7 +143,8 @@ The program:
   gets the signals TERM, INT, HUP, QUIT, USR1 and USR2 that this command gets
   gets TERM if the lock cannot be renewed, and has up to a quarter of the ttl to end
   can read from the terminal, unless this command runs in the background
-If it is stopped, its processes end before the lock does. Daemons continue.
+If it is stopped, its processes end before the lock does. Daemons continue. So do other process groups
+that this command cannot find, as after a change of the process title or the user: see docs/signals.md.
 If it ends by itself, the rest of its process group is killed after 2s, or a shorter --grace.
 If it fails, its steps under 'timeout' also get TERM, and are killed after the same time.
 It can be another 'redlock run' or 'redlock once', if REDLOCK_PIDS is passed on.";

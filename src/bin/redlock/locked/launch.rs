@@ -37,7 +37,8 @@ pub(crate) struct ProgramOptions {
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     grace: Duration,
     /// Who gets forwarded signals: the process group of the program, as shell scripts need, or only the
-    /// program, as worker pools need. A lost lock and --max-time always signal all processes
+    /// program, as worker pools need. A lost lock and --max-time always signal all processes that this
+    /// command can find
     #[arg(long, value_name = "WHOM", value_enum, default_value_t = ForwardTo::Group)]
     forward_to: ForwardTo,
     /// What to do if too few servers answer: fail, or run the program without a lock. Decided at the end of
