@@ -32,6 +32,9 @@ use crate::protocol::settings::check_resource_count;
 ///   try at the same time, and no other client holds a lock, one of them normally succeeds.
 /// * If one of the locks is lost, [`run`](MutexAll::run) stops the work, and the other locks stay until their
 ///   validity ends.
+/// * A lost guard keeps renewing the other locks until you drop it, to protect work that continues. So stop
+///   the work, and drop the guard before you acquire the set again: `guard = set.acquire().await?` would wait
+///   for your own locks. After the drop, they can stay for up to one ttl, and the new call waits for them.
 /// * [`inspect`](MutexAll::inspect) and [`force_release`](MutexAll::force_release) return a state for each
 ///   resource, sorted by name.
 /// * The timeout applies to the whole set, and other settings to each lock. So
