@@ -1,5 +1,5 @@
-//! Programs of users, written for the released versions. **Never change them.** If one of them does not compile or fails, the library
-//! breaks a promise: correct the library.
+//! Programs that we wrote for the released versions, as a user would. **Never change them.** If one of them does not compile or fails, the
+//! library breaks a promise: correct the library.
 //!
 //! New programs can be added for new versions. Only this file may change, because it connects the programs with the test harness.
 #![cfg(all(
