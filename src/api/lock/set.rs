@@ -34,7 +34,7 @@ use crate::protocol::settings::check_resource_count;
 ///   validity ends.
 /// * A lost guard keeps renewing the other locks until you drop it, to protect work that continues. So stop
 ///   the work, and drop the guard before you acquire the set again: `guard = set.acquire().await?` would wait
-///   for your own locks. After the drop, they can stay for up to one ttl, and the new call waits for them.
+///   for your own locks. After the drop, the new call can still wait for them, for up to one ttl.
 /// * [`inspect`](MutexAll::inspect) and [`force_release`](MutexAll::force_release) return a state for each
 ///   resource, sorted by name.
 /// * The timeout applies to the whole set, and other settings to each lock. So
