@@ -85,6 +85,9 @@ mod invoices;
 // Written for 4ab4af4.
 mod refresh;
 
+// Written for 3a94844.
+mod sitemap;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
