@@ -3,6 +3,7 @@
 mod failover;
 mod leadership;
 mod observers;
+mod publication;
 mod reconfigure;
 mod restarts;
 mod step_down;
