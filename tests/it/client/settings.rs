@@ -184,3 +184,49 @@ fn invalid_file_names_the_setting() {
         assert!(error.contains(expected) && !shows_password, "{error}");
     }
 }
+
+#[test]
+fn list_that_looks_like_one_url_says_what_each_server_gets() {
+    for (nodes, expected) in [
+        ("redis://a,b:7000,c/2", "a:6379 uses database 0, b:7000 uses database 0, c:6379 uses database 2"),
+        ("redis://app:secret@a/2, b", "a:6379 uses database 2, b:6379 uses database 0"),
+        ("a,b/2?appendfsync_always=true", "a:6379 uses database 0, b:6379 uses database 2"),
+        ("a,redis+unix:///b?db=2&pass=secret", "a:6379 uses database 0, /b uses database 2"),
+        ("rediss://:secret@a,b,c", "a:6379 uses TLS, b:6379 uses no TLS, c:6379 uses no TLS"),
+        ("valkeys://a,b/2", "a:6379 uses database 0 and TLS, b:6379 uses database 2 and no TLS"),
+    ] {
+        let builder = Redlock::builder().nodes(nodes);
+        let [finding] = &builder.findings()[..] else { panic!("{nodes}: {:?}", builder.findings()) };
+        assert!(finding.what().ends_with(expected) && !finding.what().contains("secret"), "{finding}");
+        assert_eq!(builder.nodes("a").findings(), [], "the list is replaced");
+    }
+}
+
+#[test]
+fn list_that_means_what_it_says_gives_no_warning() {
+    for nodes in [
+        "redis://a,b,c",
+        "redis://a,b,c/0",
+        "redis://a/2,b/2,c/02",
+        "redis://a/1,rediss://b/2,redis://c",
+        "rediss+sentinel://a,b,c/master/2",
+        "rediss+sentinel://a,b/master/2,c,d",
+        "rediss+cluster://a,b,c?votes=3",
+    ] {
+        assert_eq!(Redlock::builder().nodes(nodes).findings(), [], "{nodes}");
+    }
+    assert_eq!(Redlock::builder().nodes(["a", "b", "rediss://c/2"]).findings(), []);
+}
+
+#[test]
+fn invalid_list_shows_no_password_in_a_warning() {
+    for nodes in [
+        "rediss://a,password=secret",
+        "rediss://app:1,secret,x@a,b",
+        "rediss://secret?x@a,b",
+        "rediss://app:x@secret#x@a,b",
+        "rediss://app:secret,b",
+    ] {
+        assert_eq!(Redlock::builder().nodes(nodes).findings(), [], "{nodes}");
+    }
+}
