@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use harness::{Cluster, until};
@@ -173,4 +173,32 @@ async fn nested_step_is_killed_although_its_watchdog_hangs() {
         assert!(rest.is_empty(), "{outer}: {rest:?}");
     }))
     .await;
+}
+
+/// The second command has ended, and left the third one in a process group that only the first can kill. A wait for the third
+/// watchdog before that kill would last until its limit of 2 s.
+#[tokio::test]
+async fn command_left_by_a_nested_script_is_killed_without_a_wait() {
+    const SCRIPT: &str = r#"trap : TERM; mkfifo "$0"
+        work='echo $$ >"$0"; exec sleep 60'
+        middle='timeout 60 "$@" >/dev/null & cat "$0"'
+        echo "$("$@" run b -- sh -c "$middle" "$0" "$@" run c -- sh -c "$work" "$0")"
+        sleep 60; sleep 60"#;
+    for outer in OUTER {
+        let cluster = Cluster::start(1).await;
+        let (mut command, inner) = (redlock(&cluster), redlock(&cluster));
+        command.args(outer.split(' ')).args(["--", "sh", "-c", SCRIPT]);
+        command.arg(cluster.servers[0].directory().join("started"));
+        command.arg(inner.get_program()).args(inner.get_args());
+        let mut command = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("started");
+        let work = group_of_program(&mut command).await;
+        let [outer_watchdog, _] = children(Pid::from_child(&command));
+        kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
+        let outer_watchdog = outer_watchdog.as_raw_nonzero().to_string();
+        until("the outer group is killed", async || group_of(&outer_watchdog).is_none()).await;
+        let limit = SystemTime::now() + Duration::from_millis(1_700);
+        let margin = margin_at_the_end(&cluster, Some(limit), || !processes_of(work).is_empty()).await;
+        output_of(command).await;
+        margin.unwrap_or_else(|late| panic!("{outer}: the work ended {late:?} too late"));
+    }
 }
