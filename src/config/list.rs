@@ -1,10 +1,10 @@
-//! Warns of a list that looks like one URL, such as `rediss://a,b,c/2`. Its scheme and its database each
-//! apply to only one server. The list must keep this meaning, or old and new clients would use different keys.
+//! Finds a list that looks like one URL, such as `rediss://a,b,c/2`. Its scheme and its database each
+//! apply to only one server. The list must keep this meaning, or old and new clients would use different
+//! keys.
 
 use redis::{ConnectionAddr, IntoConnectionInfo};
 
 use super::address::{is_host, is_login_cut, scheme_length, without_tls};
-use super::client::Warning;
 use super::node::NodeConfig;
 
 /// What one address of the list means.
@@ -32,7 +32,8 @@ impl ListedServer {
     }
 }
 
-pub(super) fn warning(nodes: &[NodeConfig]) -> Option<Warning> {
+/// Says what each server gets, if the addresses differ in TLS or database, and one of them has no scheme.
+pub(super) fn unexpected_differences(nodes: &[NodeConfig]) -> Option<String> {
     let listed = nodes.iter().filter(|node| node.is_from_comma_list);
     let servers: Vec<_> = listed.filter_map(|node| ListedServer::parse(&node.address)).collect();
     let without_scheme = servers.iter().find(|server| !server.has_scheme)?;
@@ -48,8 +49,5 @@ pub(super) fn warning(nodes: &[NodeConfig]) -> Option<Warning> {
             (false, false) => return None,
         });
     }
-    Some(Warning::new(
-        format!("each address in the list of nodes has its own scheme and database, so {}", uses.join(", ")),
-        "write each address in full, with its scheme and database. Stop all clients before you change a database, or two of them can hold the same lock",
-    ))
+    Some(uses.join(", "))
 }

@@ -9,7 +9,7 @@
 //! | `login.rs`, `certificates.rs` | passwords from files and callbacks, and PEM data |
 //! | `node.rs` | `NodeConfig` and `Nodes` |
 //! | `redis_rs.rs` | creates them from the settings of the crate `redis` |
-//! | `list.rs` | the warning about a list of addresses that looks like one URL |
+//! | `list.rs` | finds a list of addresses that looks like one URL |
 //! | `client.rs` | all settings of a client. The setters are in `api/builder.rs` |
 //! | `environment.rs`, `file.rs` | reads them from variables, and with `serde` |
 
