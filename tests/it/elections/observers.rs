@@ -269,7 +269,7 @@ async fn observer_does_not_report_an_older_proclamation_again() {
     assert_eq!(leader(observer.changed().await).proclaimed(), "one");
     // The new text reaches only the first node. When this node stops, the other two still have the old text.
     nodes.stop(2);
-    nodes.partition(&ours, [1], Partition::CommandsLost);
+    nodes.partition(&ours, [1, 2], Partition::CommandsLost);
     assert!(matches!(leadership.proclaim("two").await, Err(ProclaimError::NoQuorum(_))));
     assert_eq!(leader(observer.changed().await).proclaimed(), "two");
     nodes.start(2);
