@@ -76,7 +76,7 @@ fn only_tls(identity: &Identity, authority: &str, directory: &Path, port: u16) -
     arguments
 }
 
-fn write(directory: &Path, file: &str, text: &str) -> String {
+fn write(directory: &Path, file: &str, text: impl AsRef<[u8]>) -> String {
     let path = directory.join(file);
     std::fs::write(&path, text).expect("a writable directory");
     path.display().to_string()
@@ -226,6 +226,33 @@ async fn one_of_several_authorities_is_sufficient() {
     let both = format!("{}{}", theirs.pem(), ours.pem());
     let redlock = nodes(&cluster, "rediss://127.0.0.1:", |node| node.ca_certificate(&both)).connect().await;
     use_lock_in_every_way(&redlock.expect("a majority"), &cluster).await;
+}
+
+#[tokio::test]
+async fn pem_with_byte_order_marks_works_in_each_setting() {
+    let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+    let cluster = cluster(1, &ours, &HERE, &ASKING).await;
+    let client = ours.sign(&["client"]);
+    let saved = |pem: &str| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+    let (certificate, key) = (saved(&client.certificate), saved(&client.key));
+    let latin_1 = b"B\xfcro \xef\xbb\n";
+    let bundle = [theirs.pem().as_bytes(), latin_1, saved(&ours.pem()).as_bytes()].concat();
+    for authorities in [bundle, saved(&ours.pem()).into_bytes()] {
+        let complete =
+            |node: NodeConfig| node.ca_certificate(&authorities).client_certificate(&certificate, &key);
+        gets_a_lock(nodes(&cluster, "rediss://127.0.0.1:", complete)).await;
+        #[cfg(feature = "serde")]
+        {
+            let server = &cluster.servers[0];
+            let settings = serde_json::json!({ "nodes": [{
+                "address": format!("rediss://{}", server.address()),
+                "ca_certificate": write(server.directory(), "saved-ca.pem", &authorities),
+                "client_certificate": write(server.directory(), "saved.pem", &certificate),
+                "client_key": write(server.directory(), "saved.key", &key),
+            }]});
+            gets_a_lock(serde_json::from_value(settings).expect("valid settings")).await;
+        }
+    }
 }
 
 #[tokio::test]
@@ -380,7 +407,7 @@ async fn system_certificates_are_trusted() {
         std::process::Command::new(std::env::current_exe().expect("the path of this test"))
             .args(["--exact", "servers::tls::system_certificates_are_trusted"])
             .env(NODE, format!("rediss://127.0.0.1:{}", server.port()))
-            .env("SSL_CERT_FILE", write(server.directory(), "machine.pem", &trusted.pem()))
+            .env("SSL_CERT_FILE", write(server.directory(), "machine.pem", trusted.pem()))
             .env_remove("SSL_CERT_DIR")
             .output()
             .expect("run")

@@ -435,11 +435,20 @@ fn invalid_pem_is_refused_and_not_shown() {
         (node().ca_certificate(format!("{A_CERTIFICATE}{NO_DER}")), "ca_certificate", READABLE),
         (node().ca_certificate(NO_KEY), "ca_certificate", READABLE),
         (with_client("secret", NO_KEY), "client_certificate", READABLE),
-        (with_client(A_CERTIFICATE, ""), "client_certificate", "used with a private key in PEM format"),
+        (
+            with_client(A_CERTIFICATE, &NO_KEY.replace("PRIVATE", "ENCRYPTED PRIVATE")),
+            "client_certificate",
+            "used with an unencrypted private key",
+        ),
+        (
+            with_client(A_CERTIFICATE, ""),
+            "client_certificate",
+            "used with an unencrypted private key in PEM format",
+        ),
         (
             with_client(A_CERTIFICATE, A_CERTIFICATE),
             "client_certificate",
-            "used with a private key in PEM format",
+            "used with an unencrypted private key in PEM format",
         ),
         (
             with_client(A_CERTIFICATE, NO_KEY),

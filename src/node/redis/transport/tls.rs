@@ -84,8 +84,8 @@ impl ClientPem {
     ) -> Result<ClientConfig, SettingsError> {
         let refused = |bound: fmt::Arguments<'_>| refused("client_certificate", &self.chain, address, bound);
         let chain = certificates(&self.chain).ok_or_else(|| refused(format_args!("{READABLE}")))?;
-        let key = PrivateKeyDer::from_pem_slice(&self.key)
-            .map_err(|_| refused(format_args!("used with a private key in PEM format")))?;
+        let key = PrivateKeyDer::from_pem_slice(&without_byte_order_marks(&self.key))
+            .map_err(|_| refused(format_args!("used with an unencrypted private key in PEM format")))?;
         config.with_client_auth_cert(chain, key).map_err(|error| {
             refused(format_args!("used with its own private key, and both must be valid ({error})"))
         })
@@ -149,8 +149,20 @@ fn roots(pem: &[u8]) -> Option<RootCertStore> {
 
 /// Parses all certificates in a PEM. Returns `None` if there is none, or if one is malformed.
 fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().ok()?;
+    let pem = without_byte_order_marks(pem);
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().ok()?;
     (!certificates.is_empty()).then_some(certificates)
+}
+
+/// The parser skips a block that begins with a byte order mark. A bundle can have one before each block, and
+/// text in any encoding between them.
+fn without_byte_order_marks(pem: &[u8]) -> Vec<u8> {
+    let mut clean = Vec::with_capacity(pem.len());
+    for chunk in pem.utf8_chunks() {
+        clean.extend(chunk.valid().replace('\u{feff}', "").bytes());
+        clean.extend(chunk.invalid());
+    }
+    clean
 }
 
 /// Creates an error that shows nothing of the PEM, because the user may have passed the private key by
