@@ -47,10 +47,12 @@ impl NodeLog {
             ConnectionState::Down(reason)
             | ConnectionState::LoginRejected(reason)
             | ConnectionState::Unfit(reason) => {
-                if self.reasons.contains(reason) {
+                let is_login = matches!(after, ConnectionState::LoginRejected(_));
+                let reason = if is_login { without_ids(reason) } else { reason.clone() };
+                if self.reasons.contains(&reason) {
                     return;
                 }
-                self.reasons.insert(0, reason.clone());
+                self.reasons.insert(0, reason);
                 self.reasons.truncate(MAX_REASONS);
             }
             ConnectionState::Connecting(_) => {}
@@ -102,6 +104,13 @@ impl NodeLog {
     fn has_shown(&self, wait: &Wait) -> bool {
         matches!(&self.voting, Voting::Waits(shown) | Voting::VotesAfter(shown) if shown == wait)
     }
+}
+
+/// Keeps only the words without a digit. The error of a `credentials` callback often contains the time or a
+/// request id, which would make each attempt a new reason.
+fn without_ids(reason: &str) -> String {
+    let words = reason.split(|letter: char| !letter.is_alphanumeric() && letter != '-');
+    words.filter(|word| !word.contains(char::is_numeric)).collect()
 }
 
 fn log_wait(context: &NodeContext, wait: &Wait) {

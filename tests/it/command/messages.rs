@@ -14,6 +14,37 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use super::{bash, group_of_program, on_thread, output_of, redlock, run};
 
 #[tokio::test]
+async fn standby_names_each_of_two_alternating_reasons_once() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    server.type_in::<()>("CONFIG SET min-replicas-to-write 1").await;
+    let mut standby = tokio::process::Command::from(redlock(&cluster));
+    standby.args(["run", "a", "--", "true"]).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut standby = standby.spawn().expect("started");
+    let mut lines = BufReader::new(standby.stderr.take().expect("a pipe")).lines();
+    let mut says = async |reason: &str| {
+        while let Some(line) = promptly(lines.next_line()).await.expect("UTF-8") {
+            if line.contains("still waits") && line.contains(reason) {
+                return true;
+            }
+        }
+        false
+    };
+    assert!(says("NOREPLICAS").await);
+    server.type_in::<()>("CONFIG SET min-replicas-to-write 0 maxmemory 1").await;
+    assert!(says("OOM").await);
+    server.type_in::<()>("CONFIG SET min-replicas-to-write 1 maxmemory 0").await;
+    // The second diagnosis shows that the standby has handled the first.
+    for _ in 0..2 {
+        let before = server.calls("config|get").await;
+        until("the next diagnosis", async || server.calls("config|get").await > before).await;
+    }
+    server.type_in::<()>("CONFIG SET min-replicas-to-write 0").await;
+    assert!(!says("NOREPLICAS").await);
+    assert!(promptly(standby.wait()).await.expect("our own child").success());
+}
+
+#[tokio::test]
 async fn wrong_command_line_gets_advice_for_its_mistake() {
     const WAIT: &str = "--wait takes no time in 'redlock once'";
     let cluster = Cluster::start(1).await;

@@ -154,17 +154,19 @@ impl<'a> Launch<'a> {
 
     /// Until the program starts, prints each new reason why the servers give no lock.
     async fn explain_long_wait(&self, redlock: &Redlock, is_fenced: bool) {
-        let mut told = String::new();
+        // The newest first. Reasons can alternate, as a timeout does with "No route to host".
+        let mut told = Vec::new();
         // The time to connect counts, but the first attempt needs a moment.
         sleep(SILENT_FOR.saturating_sub(self.waits_since.elapsed()).max(PAUSE)).await;
         while !self.has_started() {
-            let why = why_it_waits(&redlock.diagnose().await, is_fenced);
-            if let Some(why) = why
-                && why != told
-                && !self.has_started()
-            {
-                warn(format_args!("still waits, because {why}"));
-                told = why;
+            match why_it_waits(&redlock.diagnose().await, is_fenced) {
+                Some(why) if told.contains(&why) || self.has_started() => {}
+                Some(why) => {
+                    warn(format_args!("still waits, because {why}"));
+                    told.insert(0, why);
+                }
+                // The outage has ended. Keep the last reason, or a flapping server would repeat it.
+                None => told.truncate(1),
             }
             sleep(SILENT_FOR).await;
         }

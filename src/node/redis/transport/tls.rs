@@ -72,7 +72,16 @@ impl Tls {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let secured = self.connector.connect(self.host.clone(), stream).await;
-        secured.map_err(|error| format!("TLS: {error}"))
+        secured.map_err(|error| without_current_time(format!("TLS: {error}")))
+    }
+}
+
+/// rustls names the current time if a certificate has expired, or is not valid yet. Each attempt would then
+/// log a new reason. This reads the text, because older versions of rustls lack these variants of the error.
+fn without_current_time(reason: String) -> String {
+    match reason.split_once(": verification time") {
+        Some((cause, _)) => format!("{cause}: check its dates, and the clock of this machine"),
+        None => reason,
     }
 }
 
