@@ -1,6 +1,6 @@
 //! The syntax of an address: its schemes and options, and common mistakes.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use crate::protocol::text::SettingsError;
 
@@ -128,7 +128,8 @@ pub(crate) fn separates_addresses(letter: char) -> bool {
     letter.is_whitespace() || ";\"'`".contains(letter)
 }
 
-/// Returns what the address must be, if it has an IPv6 address without brackets, or a port without a host.
+/// Returns what the address must be, if it has an IPv6 address without brackets, a wildcard address, or a
+/// port without a host.
 pub(crate) fn wrong_host(url: &str) -> Option<&'static str> {
     let place = url[scheme_length(url)..].split(['/', '?', '#']).next().unwrap_or_default();
     let host = place.rsplit_once('@').map_or(place, |(_, host)| host);
@@ -139,9 +140,19 @@ pub(crate) fn wrong_host(url: &str) -> Option<&'static str> {
         _ if host.parse::<Ipv6Addr>().is_ok() => {
             Some("with brackets around the IPv6 address, as in [::1] or [::1]:6379")
         }
+        _ if is_wildcard(host) => Some(
+            "an address that a client can connect to, such as 127.0.0.1 or [::1]: a server listens on 0.0.0.0 \
+             or [::] to accept connections at all of its addresses",
+        ),
         Some(port) if is_port(port) => Some("with a host before the port, as in localhost:6379"),
         _ => None,
     }
+}
+
+/// Returns `true` for `0.0.0.0` and `[::]`, with or without a port.
+fn is_wildcard(host: &str) -> bool {
+    let address = host.parse::<SocketAddr>().or_else(|_| format!("{host}:0").parse());
+    address.is_ok_and(|address| address.ip().is_unspecified())
 }
 
 /// Checks that each option in the query of a URL has an effect. Otherwise, a client with `redis://host?db=2`

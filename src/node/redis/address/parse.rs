@@ -86,7 +86,8 @@ impl Target {
             return Err(refused(&format!("written with + instead of - in its scheme: {scheme}")));
         }
         if config.address.contains(',') {
-            let bound = "one address for each node; in a password, write a comma as %2C";
+            let bound = "one address for each node: in an array, each address needs its own item. If the comma \
+                         is a part of a password, write it as %2C";
             return Err(SettingsError::new("nodes", "***", format_args!("{bound}")));
         }
         if is_list(config.address.trim()) {

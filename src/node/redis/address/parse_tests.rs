@@ -107,7 +107,7 @@ fn invalid_sentinel_address_names_the_wrong_part() {
         ("redis+sentinel://:se/cret@a/m/x", "redis+sentinel://:***@a/m/x", "without / before the @: "),
         ("redis+sentinel://:se?cret@a/m", "redis+sentinel://***", "without @ after ? or #: "),
         ("redis+sentinel://:se#cret@a/m", "redis+sentinel://:***@a/m", "without @ after ? or #: "),
-        ("redis+sentinel://:se,cret@a/m", "***", "one address for each node; "),
+        ("redis+sentinel://:se,cret@a/m", "***", "one address for each node: "),
         ("redis+sentinel://app:sec,ret/m", "redis://app:***", "host, host:port, "),
         ("redis+sentinel://a/m?pass=secret", "redis+sentinel://a/m?pass=***", "without options, except "),
         (
@@ -336,6 +336,34 @@ fn incomplete_host_is_explained() {
         let message = read(address).err().unwrap_or_default();
         assert!(message.contains(bound) && !message.contains("secret"), "{address}: {message}");
     }
+}
+
+#[test]
+fn wildcard_host_is_refused_with_the_remedy() {
+    for address in [
+        "0.0.0.0",
+        "redis://0.0.0.0:6379",
+        "redis://:secret@0.0.0.0/2",
+        "[::]",
+        "redis://[::]:6379",
+        "redis://[0:0::0]:6379",
+        "redis+sentinel://a,0.0.0.0/m",
+        "redis+cluster://a,[::]:7000",
+    ] {
+        let message = read(address).err().unwrap_or_default();
+        let is_clear = message.contains("a server listens") && message.contains("127.0.0.1");
+        assert!(is_clear && !message.contains("secret"), "{address}: {message}");
+    }
+    for address in ["10.0.0.0", "0.0.0.0.example:1", "redis://0.0.0.0:secret@a", "unix:///0.0.0.0"] {
+        assert!(read(address).is_ok(), "{address}");
+    }
+}
+
+#[test]
+fn list_in_an_array_is_explained_before_the_password() {
+    let error = Target::all(&Nodes::from(["redis://a,b"]).0).err().expect("refused");
+    let (first_advice, _) = error.bound().split_once("password").expect("the other cause");
+    assert!(first_advice.contains("in an array, each address needs its own item"), "{error}");
 }
 
 #[test]
