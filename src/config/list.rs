@@ -7,45 +7,45 @@ use redis::{ConnectionAddr, IntoConnectionInfo};
 use super::address::{is_host, is_login_cut, scheme_length, without_tls};
 use super::node::NodeConfig;
 
-/// What one address of the list means.
+/// What one address of the list means. The list is not validated yet, so a host can be a part of a password.
 struct ListedServer {
-    name: String,
+    /// Counts from 1.
+    place: usize,
     database: i64,
     has_tls: bool,
     has_scheme: bool,
+    may_be_password: bool,
 }
 
 impl ListedServer {
-    /// Returns `None` for Sentinels and clusters, and for an invalid address, whose host can be a password.
-    fn parse(address: &str) -> Option<Self> {
-        let (url, has_tls) = without_tls(address);
+    /// Returns `None` for Sentinels and clusters, and for a malformed address.
+    fn parse(place: usize, node: &NodeConfig) -> Option<Self> {
+        let (url, has_tls) = without_tls(&node.address);
         let info = url.as_str().into_connection_info().ok()?;
-        let name = match info.addr() {
-            ConnectionAddr::Tcp(host, port) if is_host(host) && !is_login_cut(&url) => {
-                format!("{host}:{port}")
-            }
-            ConnectionAddr::Unix(path) => path.display().to_string(),
-            _ => return None,
-        };
+        if matches!(info.addr(), ConnectionAddr::Tcp(host, _) if !is_host(host) || is_login_cut(&url)) {
+            return None;
+        }
         let database = info.redis_settings().db();
-        Some(ListedServer { name, database, has_tls, has_scheme: scheme_length(address) > 0 })
+        let has_scheme = scheme_length(&node.address) > 0;
+        Some(ListedServer { place, database, has_tls, has_scheme, may_be_password: node.may_be_password })
     }
 }
 
 /// Says what each server gets, if the addresses differ in TLS or database, and one of them has no scheme.
 pub(super) fn unexpected_differences(nodes: &[NodeConfig]) -> Option<String> {
-    let listed = nodes.iter().filter(|node| node.is_from_comma_list);
-    let servers: Vec<_> = listed.filter_map(|node| ListedServer::parse(&node.address)).collect();
+    let listed = (1..).zip(nodes).filter(|(_, node)| node.is_from_comma_list);
+    let servers: Vec<_> = listed.filter_map(|(place, node)| ListedServer::parse(place, node)).collect();
     let without_scheme = servers.iter().find(|server| !server.has_scheme)?;
     let database_differs = servers.iter().any(|server| server.database != without_scheme.database);
     let tls_differs = servers.iter().any(|server| server.has_tls != without_scheme.has_tls);
     let mut uses = Vec::new();
-    for ListedServer { name, database, has_tls, .. } in &servers {
+    for ListedServer { place, database, has_tls, may_be_password, .. } in &servers {
+        let database = if *may_be_password { "***".to_owned() } else { database.to_string() };
         let tls = if *has_tls { "TLS" } else { "no TLS" };
         uses.push(match (database_differs, tls_differs) {
-            (true, true) => format!("{name} uses database {database} and {tls}"),
-            (true, false) => format!("{name} uses database {database}"),
-            (false, true) => format!("{name} uses {tls}"),
+            (true, true) => format!("address {place} uses database {database} and {tls}"),
+            (true, false) => format!("address {place} uses database {database}"),
+            (false, true) => format!("address {place} uses {tls}"),
             (false, false) => return None,
         });
     }

@@ -31,6 +31,10 @@ pub(crate) fn without_password(address: &str) -> String {
         // The password may be before or after the `?`.
         return format!("{scheme}***");
     }
+    if has_password_option(place) {
+        // Outside a query, as in `host,password=x`, nothing shows where the password ends.
+        return format!("{scheme}***");
+    }
     let place = match place.rsplit_once('@') {
         Some((login, host)) => {
             let user = login.split_once(':').map_or("", |(user, _)| user);
@@ -45,6 +49,12 @@ pub(crate) fn without_password(address: &str) -> String {
         }
         None => format!("{scheme}{place}"),
     }
+}
+
+/// Also finds `sentinel_password=`, and the spellings of other libraries.
+pub(super) fn has_password_option(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    text.contains("pass=") || text.contains("password=")
 }
 
 /// Hides the value of a query parameter. Only a number and `appendfsync_always` are shown, and unknown names

@@ -188,12 +188,21 @@ fn invalid_file_names_the_setting() {
 #[test]
 fn list_that_looks_like_one_url_says_what_each_server_gets() {
     for (nodes, expected) in [
-        ("redis://a,b:7000,c/2", "a:6379 uses database 0, b:7000 uses database 0, c:6379 uses database 2"),
-        ("redis://app:secret@a/2, b", "a:6379 uses database 2, b:6379 uses database 0"),
-        ("a,b/2?appendfsync_always=true", "a:6379 uses database 0, b:6379 uses database 2"),
-        ("a,redis+unix:///b?db=2&pass=secret", "a:6379 uses database 0, /b uses database 2"),
-        ("rediss://:secret@a,b,c", "a:6379 uses TLS, b:6379 uses no TLS, c:6379 uses no TLS"),
-        ("valkeys://a,b/2", "a:6379 uses database 0 and TLS, b:6379 uses database 2 and no TLS"),
+        (
+            "redis://a,b:7000,c/2",
+            "address 1 uses database 0, address 2 uses database 0, address 3 uses database 2",
+        ),
+        ("redis://app:secret@a/2, b", "address 1 uses database 2, address 2 uses database 0"),
+        ("a,b/2?appendfsync_always=true", "address 1 uses database 0, address 2 uses database 2"),
+        ("a,redis+unix:///b?db=2&pass=secret", "address 1 uses database 0, address 2 uses database 2"),
+        ("rediss://:secret@a,b,c", "address 1 uses TLS, address 2 uses no TLS, address 3 uses no TLS"),
+        ("valkeys://a,b/2", "address 1 uses database 0 and TLS, address 2 uses database 2 and no TLS"),
+        ("redis+sentinel://a,b/m,c,d/2", "address 2 uses database 0, address 3 uses database 2"),
+        ("redis://a?password=x,secret/123", "address 1 uses database 0, address 2 uses database ***"),
+        (
+            "redis+sentinel://a/m?sentinel_password=secret,redis://b,c/2",
+            "address 2 uses database 0, address 3 uses database 2",
+        ),
     ] {
         let builder = Redlock::builder().nodes(nodes);
         let [finding] = &builder.findings()[..] else { panic!("{nodes}: {:?}", builder.findings()) };

@@ -368,14 +368,13 @@ async fn list_with_one_database_warns_and_keeps_its_keys() {
     let nodes = format!("redis://{}/2", cluster.addresses().join(","));
     let file = cluster.servers[0].directory().join("list.toml");
     std::fs::write(&file, format!("nodes = {nodes:?}")).expect("a file");
-    let warning = format!("{} uses database 2", cluster.servers[2].address());
     for arguments in ["once job --slot 1 -- true", "status"] {
         let command = || tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
         for command in [command().env("REDLOCK_NODES", &nodes), command().arg("--config").arg(&file)] {
             let output = promptly(command.args(arguments.split(' ')).output()).await.expect("started");
             assert!(output.status.success(), "{output:?}");
             let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
-            assert_eq!(said.matches(&warning).count(), 1, "{said}");
+            assert_eq!(said.matches("address 3 uses database 2").count(), 1, "{said}");
         }
     }
     // A quorum has the record, so at least one of these two.

@@ -14,7 +14,6 @@ use crate::config::address::{
 };
 use crate::config::login::{LoginSource, check_length};
 use crate::config::node::{NodeConfig, PasswordFiles, check_connect_timeout};
-use crate::config::redact::without_password;
 use crate::node::redis::progress::Progress;
 #[cfg(feature = "tls-no-provider")]
 use crate::node::redis::transport::tls::Tls;
@@ -64,7 +63,7 @@ impl Target {
         if let Some(error) = &config.unsupported {
             return Err(error.clone());
         }
-        let shown = without_password(&config.address);
+        let shown = config.shown_address();
         let refused = |bound: &str| SettingsError::new("nodes", shown.as_str(), format_args!("{bound}"));
         if let Some(url) = DirectoryUrl::parse(config.address.trim()).map_err(refused)? {
             if config.appendfsync_always || url.query.contains("appendfsync_always") {

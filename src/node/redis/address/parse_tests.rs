@@ -9,6 +9,7 @@ use proptest::sample::select;
 use proptest::test_runner::TestCaseError;
 
 use super::*;
+use crate::config::client::ClientConfig;
 use crate::config::node::Nodes;
 use crate::node::redis::address::lookup::Address;
 use crate::tests::random;
@@ -565,22 +566,48 @@ fn address_with(password: &str) -> impl Strategy<Value = String> + use<> {
     })
 }
 
-/// Everything that is ever shown of an address, or of a list of addresses.
-fn what_is_said_of(addresses: &str) -> String {
-    let nodes = Nodes::from(addresses);
-    let read = match Target::all(&nodes.0) {
-        Ok(targets) => targets.iter().map(|target| format!("{} ", target.name())).collect(),
-        Err(error) => format!("{error} {error:?} {} {}", error.value(), error.bound()),
-    };
-    format!("{read} {nodes:?}")
+/// Addresses with an unescaped password in an option, also in the syntax of other libraries.
+fn address_with_option(password: &str) -> impl Strategy<Value = String> + use<> {
+    #[rustfmt::skip]
+    const ADDRESSES: [&str; 9] = [
+        "a:1", "redis://a", "redis://a/2", "rediss://a:1", "rediss://a,b", "unix:///a.sock", "memory://",
+        "redis+sentinel://a,b/m", "redis+cluster://a,b",
+    ];
+    const NAMES: [&str; 4] = ["pass", "password", "Password", "sentinel_password"];
+    const ENDS: [&str; 4] = ["", ",ssl=True", "&db=2", ",rediss://c"];
+    let passwords = vec![password.to_owned(), format!("x,{password}"), format!("x,y,{password}")];
+    let option = (select(vec!["?", ",", ";", "&"]), select(NAMES.to_vec()), select(passwords));
+    (select(ADDRESSES.to_vec()), option, select(ENDS.to_vec())).prop_map(
+        |(address, (separator, name, password), end)| format!("{address}{separator}{name}={password}{end}"),
+    )
+}
+
+/// Everything that is ever shown of these nodes. `Err` if they are refused.
+fn what_is_said_of(nodes: impl Into<Nodes>) -> Result<String, String> {
+    let mut config = ClientConfig::default();
+    config.nodes = nodes.into().0;
+    let findings: Vec<_> = config.warnings().into_iter().map(|warning| warning.what).collect();
+    let said = format!("{findings:?} {:?}", config.nodes);
+    let checked = if config.uses_memory() { config.check_memory_address() } else { Ok(()) };
+    match checked.and_then(|()| Target::all(&config.nodes)) {
+        Ok(targets) => Ok(format!("{said} {:?}", targets.iter().map(Target::name).collect::<Vec<_>>())),
+        Err(error) => Err(format!("{said} {error} {error:?} {} {}", error.value(), error.bound())),
+    }
 }
 
 #[test]
 fn password_is_never_shown() {
-    let addresses = password().prop_flat_map(|password| address_with(&password));
-    random::check(2048, &addresses, |address| {
-        let said = what_is_said_of(&address);
-        prop_assert!(!said.contains(SECRET), "{}", said);
+    let addresses =
+        password().prop_flat_map(|password| (address_with(&password), address_with_option(&password)));
+    random::check(2048, &addresses, |(address, with_option)| {
+        for Ok(said) | Err(said) in [what_is_said_of(&*address), what_is_said_of([&*address])] {
+            prop_assert!(!said.contains(SECRET), "{}", said);
+        }
+        // If the text is valid, as with `?sentinel_password=x,b`, then `b` is a server and no password.
+        for result in [what_is_said_of(&*with_option), what_is_said_of([&*with_option])] {
+            let said = result.err().unwrap_or_default();
+            prop_assert!(!said.contains(SECRET), "{}", said);
+        }
         Ok(())
     });
 }
@@ -607,7 +634,8 @@ fn random_text_is_parsed_or_refused_without_panic() {
     let piece =
         prop_oneof![select(PIECES.to_vec()).prop_map(str::to_owned), any::<char>().prop_map(String::from),];
     random::check(2048, &vec(piece, 0..12).prop_map(|pieces| pieces.concat()), |address| {
-        prop_assert!(!what_is_said_of(&address).is_empty());
+        let (Ok(said) | Err(said)) = what_is_said_of(&address);
+        prop_assert!(!said.is_empty());
         match Target::all(&[NodeConfig::new(&*address)]) {
             Ok(targets) => prop_assert!(!targets[0].name().is_empty()),
             Err(error) => prop_assert_eq!(error.field(), "nodes"),
