@@ -7,9 +7,9 @@ use redis::{ConnectionAddr, IntoConnectionInfo};
 use super::address::{is_host, is_login_cut, scheme_length, without_tls};
 use super::node::NodeConfig;
 
-/// What one address of the list means. The list is not validated yet, so a host can be a part of a password.
+/// What one address of the list means.
 struct ListedServer {
-    /// Counts from 1.
+    /// Names the server, and counts from 1. Its host is not validated yet, and can be a part of a password.
     place: usize,
     database: i64,
     has_tls: bool,

@@ -27,7 +27,8 @@ pub(super) struct NodeLog {
     risks: Vec<Risk>,
     voting: Voting,
     /// The logged reasons since the node was last connected, the newest first. They can alternate: for a
-    /// machine that is off, a timeout does so with "No route to host".
+    /// machine that is off, a timeout does so with "No route to host". A rejected login is stored
+    /// [`without_ids`].
     reasons: Vec<String>,
 }
 

@@ -77,7 +77,8 @@ impl Tls {
 }
 
 /// rustls names the current time if a certificate has expired, or is not valid yet. Each attempt would then
-/// log a new reason. This reads the text, because older versions of rustls lack these variants of the error.
+/// log a new reason. This cuts the text instead of matching `ExpiredContext` and `NotValidYetContext`,
+/// because older versions of rustls lack these variants.
 fn without_current_time(reason: String) -> String {
     match reason.split_once(": verification time") {
         Some((cause, _)) => format!("{cause}: check its dates, and the clock of this machine"),
