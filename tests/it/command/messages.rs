@@ -13,34 +13,46 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{bash, group_of_program, on_thread, output_of, redlock, run};
 
+const NO_REPLICAS: &str = "CONFIG SET min-replicas-to-write 1 maxmemory 0";
+const OUT_OF_MEMORY: &str = "CONFIG SET min-replicas-to-write 0 maxmemory 1";
+const HEALTHY: &str = "CONFIG SET min-replicas-to-write 0 maxmemory 0";
+
 #[tokio::test]
-async fn standby_names_each_of_two_alternating_reasons_once() {
+async fn standby_names_alternating_reasons_once_in_each_outage() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
-    server.type_in::<()>("CONFIG SET min-replicas-to-write 1").await;
+    server.type_in::<()>("SET redlock:a holder").await;
+    server.type_in::<()>(NO_REPLICAS).await;
     let mut standby = tokio::process::Command::from(redlock(&cluster));
     standby.args(["run", "a", "--", "true"]).stderr(Stdio::piped()).kill_on_drop(true);
     let mut standby = standby.spawn().expect("started");
     let mut lines = BufReader::new(standby.stderr.take().expect("a pipe")).lines();
-    let mut says = async |reason: &str| {
+    let mut next_reason = async || {
         while let Some(line) = promptly(lines.next_line()).await.expect("UTF-8") {
-            if line.contains("still waits") && line.contains(reason) {
-                return true;
+            let reason = ["NOREPLICAS", "OOM"].into_iter().find(|reason| line.contains(reason));
+            if line.contains("still waits") && reason.is_some() {
+                return reason;
             }
         }
-        false
+        None
     };
-    assert!(says("NOREPLICAS").await);
-    server.type_in::<()>("CONFIG SET min-replicas-to-write 0 maxmemory 1").await;
-    assert!(says("OOM").await);
-    server.type_in::<()>("CONFIG SET min-replicas-to-write 1 maxmemory 0").await;
-    // The second diagnosis shows that the standby has handled the first.
-    for _ in 0..2 {
-        let before = server.calls("config|get").await;
-        until("the next diagnosis", async || server.calls("config|get").await > before).await;
+    assert_eq!(next_reason().await, Some("NOREPLICAS"));
+    server.type_in::<()>(OUT_OF_MEMORY).await;
+    assert_eq!(next_reason().await, Some("OOM"));
+    for state in [NO_REPLICAS, HEALTHY] {
+        server.type_in::<()>(state).await;
+        // The second diagnosis shows that the standby has handled the first.
+        for _ in 0..2 {
+            let before = server.calls("config|get").await;
+            until("the next diagnosis", async || server.calls("config|get").await > before).await;
+        }
     }
-    server.type_in::<()>("CONFIG SET min-replicas-to-write 0").await;
-    assert!(!says("NOREPLICAS").await);
+    // The second outage begins with the reason that was printed last.
+    server.type_in::<()>(OUT_OF_MEMORY).await;
+    assert_eq!(next_reason().await, Some("OOM"));
+    server.type_in::<()>(HEALTHY).await;
+    server.type_in::<()>("DEL redlock:a").await;
+    assert_eq!(next_reason().await, None);
     assert!(promptly(standby.wait()).await.expect("our own child").success());
 }
 
