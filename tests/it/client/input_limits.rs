@@ -87,6 +87,34 @@ fn certificate_file_above_the_limit_is_refused() {
     }
 }
 
+#[cfg(all(feature = "serde", feature = "tls"))]
+#[test]
+fn pem_in_place_of_a_path_is_refused_and_not_shown() {
+    let directory = Directory::new();
+    let file = file_of(&directory, 0);
+    let key = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+    for setting in ["ca_certificate", "client_certificate", "client_key"] {
+        let error_for = |value: &str| {
+            let mut node =
+                serde_json::json!({"address": "rediss://a", "client_certificate": file, "client_key": file});
+            node[setting] = value.into();
+            serde_json::from_value::<NodeConfig>(node).expect_err("no such file").to_string()
+        };
+        for pasted in [
+            &key,
+            &format!("Bag Attributes\n{key}"),
+            // In Base64, with 0, 1 and 2 bytes before the first line of the key.
+            "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCnNlY3JldAo=",
+            "Ci0tLS0tQkVHSU4gUFJJVkFURSBLRVktLS0tLQpzZWNyZXQK",
+            "IwotLS0tLUJFR0lOIFBSSVZBVEUgS0VZLS0tLS0Kc2VjcmV0Cg==",
+        ] {
+            assert_eq!(error_for(pasted), format!("{setting} must be the path of a file, not its contents"));
+        }
+        let error = error_for("missing.pem");
+        assert!(error.starts_with(&format!("{setting} \"missing.pem\": ")), "{error}");
+    }
+}
+
 #[cfg(feature = "cli")]
 #[test]
 fn settings_file_above_the_limit_is_refused() {
