@@ -582,6 +582,21 @@ fn address_with_option(password: &str) -> impl Strategy<Value = String> + use<> 
     )
 }
 
+/// Logins whose `@` is escaped, mistyped or missing, and options of `redis-cli`.
+fn mistyped_login(password: &str) -> impl Strategy<Value = String> + use<> {
+    const SCHEMES: [&str; 5] = ["", "redis://", "rediss://", "redis+sentinel://", "redis+cluster://"];
+    let mut forms = Vec::new();
+    for host in ["host", "10.0.0.1", "[::1]"] {
+        for separator in ["%40", ":", ""] {
+            forms.push(format!("default:{password}{separator}{host}:6379"));
+            forms.push(format!(":{password}{separator}{host}:6379/2"));
+        }
+        forms.push(format!("{host} -p 6379 -a {password}"));
+        forms.push(format!("{host} --pass {password} -p 6379"));
+    }
+    (select(SCHEMES.to_vec()), select(forms)).prop_map(|(scheme, form)| format!("{scheme}{form}"))
+}
+
 /// Everything that is ever shown of these nodes. `Err` if they are refused.
 fn what_is_said_of(nodes: impl Into<Nodes>) -> Result<String, String> {
     let mut config = ClientConfig::default();
@@ -610,6 +625,32 @@ fn password_is_never_shown() {
         }
         Ok(())
     });
+    let logins =
+        "[a-zA-Z0-9]{8,20}|[0-9]{8,20}".prop_flat_map(|password| (mistyped_login(&password), Just(password)));
+    random::check(2048, &logins, |(address, password)| {
+        for Ok(said) | Err(said) in [what_is_said_of(&*address), what_is_said_of([&*address])] {
+            prop_assert!(!said.contains(&password), "{}", said);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn mistake_without_a_password_is_quoted_in_full() {
+    for address in [
+        "redis://a:1 redis://b:2",
+        "redis://a:1;b:2",
+        "[a:1 b:2]",
+        "redis://a:1:1",
+        "redis://${HOST:-localhost}:1",
+        "redis://[::1%lo]:1",
+        "redis://fe80::a",
+        "redis://fe80::a:26379",
+        "redis-a -p 6379",
+    ] {
+        let error = read(address).err().expect(address);
+        assert!(error.contains(&format!("\"{address}\"")) && !error.contains("password"), "{error}");
+    }
 }
 
 #[test]
