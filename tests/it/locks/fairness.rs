@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{in_paused_time, ms, seeds};
+use crate::common::{in_paused_time, ms, secs, seeds};
 
 async fn until_listed(cluster: &Cluster, resource: &str, waiters: u64) {
     let count = format!("ZCARD redlock#wait:{resource}");
@@ -346,4 +346,38 @@ async fn busy_client_lets_others_acquire() {
         _ = busy => unreachable!("an endless loop"),
         () = waits => {}
     }
+}
+
+/// The advice in "Cancel safety" of `acquire`.
+#[tokio::test(start_paused = true)]
+async fn call_pinned_outside_a_select_loop_gets_a_busy_lock() {
+    let nodes = MemoryNodes::like_production(3, 1);
+    let mutex = nodes.redlock().mutex("a");
+    drop(mutex.acquire().await.expect("free"));
+    for _ in 0..2 {
+        let rival = nodes.redlock().mutex("a");
+        tokio::spawn(async move {
+            loop {
+                rival.run(|_lock| sleep(secs(2))).await.expect("its turn");
+            }
+        });
+    }
+    sleep(ms(500)).await;
+
+    for _ in 0..35 {
+        tokio::select! {
+            result = mutex.acquire() => panic!("a new call for each tick has ended: {result:?}"),
+            () = sleep(secs(1)) => {}
+        }
+    }
+
+    let mut call = std::pin::pin!(mutex.acquire());
+    let mut ticks = 0;
+    let _guard = loop {
+        tokio::select! {
+            result = &mut call => break result.expect("its turn"),
+            () = sleep(secs(1)) => ticks += 1,
+        }
+    };
+    assert!((2..=4).contains(&ticks), "{ticks} ticks for one turn of each rival");
 }
