@@ -45,6 +45,8 @@ impl Tls {
             Some(client) => client.add_to(config, address)?,
             None => config.with_no_client_auth(),
         };
+        // Session resumption stays on, although a server with `tls-session-caching no` can refuse its own
+        // tickets. Without it, many clients that reconnect together on a busy machine lose their locks.
         Ok(Tls { connector: TlsConnector::from(Arc::new(config)), host: named, configured_name: None })
     }
 
