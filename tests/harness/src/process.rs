@@ -1,6 +1,6 @@
 //! Child processes that cannot outlive the test, mostly `redis-server`, and temporary directories.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -171,6 +171,19 @@ fn spawn_server(directory: &Path, arguments: &[String], surroundings: &ServerEnv
 fn in_namespace(namespace: &str, program: &OsString) -> Command {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", namespace]).arg(program);
+    command
+}
+
+/// Prepares a program that inherits no `REDLOCK_` variable except `REDLOCK_TEST_*`. `tests/run` unsets a
+/// contributor's settings, but a plain `cargo test` does not.
+pub fn command_without_settings(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (variable, _) in std::env::vars_os() {
+        let name = variable.to_string_lossy();
+        if name.starts_with("REDLOCK_") && !name.starts_with("REDLOCK_TEST_") {
+            command.env_remove(variable);
+        }
+    }
     command
 }
 

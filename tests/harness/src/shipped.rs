@@ -124,7 +124,7 @@ impl ShippedServer {
     /// Prepares a program to run in the server's directory, with its variables and tools.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let path = std::env::var("PATH").expect("a PATH");
-        let mut command = Command::new(program);
+        let mut command = process::command_without_settings(program);
         command.current_dir(self.directory());
         command.env("PATH", format!("{}:{path}", self.directory().display()));
         command.env("REDLOCK_PASSWORD", self.password);

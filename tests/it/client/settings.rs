@@ -112,6 +112,15 @@ fn environment_sets_every_setting() {
     assert!(without_nodes.contains("REDLOCK_NODE is set instead"), "{without_nodes}");
 }
 
+/// As in a plain `cargo test` after the README's commands.
+#[test]
+fn contributors_settings_do_not_reach_a_child_process() {
+    let mut test = only_test(module_path!(), "environment_sets_every_setting");
+    test.env("REDLOCK_NODES", "redis://127.0.0.1:1").env("REDLOCK_TTL", "invalid");
+    let output = test.output().expect("this program");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
+}
+
 #[cfg(feature = "serde")]
 #[test]
 fn file_sets_every_setting() {

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use futures::future::join_all;
+use harness::process::command_without_settings;
 use harness::proxy::Proxy;
 use harness::{Cluster, PROMPT, Server, promptly, soon, until, until_all_have_answered};
 use redlock_quorum::testing::MemoryNodes;
@@ -174,7 +175,7 @@ pub(crate) fn seeds(count: u64) -> Range<u64> {
 /// Returns a command that runs one test of this program, even an ignored one. `module` is the `module_path!()` of the test.
 pub(crate) fn only_test(module: &str, name: &str) -> Command {
     let (_program, module) = module.split_once("::").expect("a module of this program");
-    let mut command = Command::new(std::env::current_exe().expect("the path of this program"));
+    let mut command = command_without_settings(std::env::current_exe().expect("the path of this program"));
     command.args(["--exact", &format!("{module}::{name}"), "--include-ignored", "--nocapture"]);
     command
 }

@@ -9,7 +9,7 @@ mod partitions;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
+
+use crate::common::only_test;
 
 #[test]
 #[ignore = "a child process of other tests"]
@@ -40,8 +42,7 @@ struct Replica {
 impl Replica {
     async fn start(cluster: &Cluster) -> Self {
         let ttl = format!("{}s", LONG_TTL.as_secs());
-        let mut command = Command::new(std::env::current_exe().expect("the path of this test"));
-        command.args(["--exact", "repository::examples::helper_replica", "--ignored", "--nocapture"]);
+        let mut command = only_test(module_path!(), "helper_replica");
         command.env("REDLOCK_NODES", cluster.addresses().join(",")).env("LISTEN", "127.0.0.1:0");
         command.env("REDLOCK_TTL", &ttl).env("REDLOCK_MAX_TTL", &ttl);
         let mut process = Process::run(command.stdout(Stdio::piped()));

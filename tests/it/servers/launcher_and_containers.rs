@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use crate::repository::tidy::read;
-use harness::process::{Directory, Process, free_port, spawn_watchdog};
+use harness::process::{Directory, Process, command_without_settings, free_port, spawn_watchdog};
 use harness::{LONG_TTL, SHORT_TTL, promptly, until};
 use redlock_quorum::{AcquireError, NodeConfig, Redlock, RedlockBuilder, RestartProtection};
 
@@ -138,9 +138,9 @@ fn copied_settings(rules: &str) -> Directory {
 }
 
 fn start_script(directory: &Directory, variables: &[(&str, &str)]) -> Command {
-    let mut command = Command::new("sh");
+    let mut command = command_without_settings("sh");
     command.arg(directory.path().join("server/start")).args(["--port", "0", "--unixsocket", "socket"]);
-    command.env_remove("REDLOCK_PASSWORD").envs(variables.iter().copied());
+    command.envs(variables.iter().copied());
     command.current_dir(directory.path()).stdout(Stdio::null());
     command
 }

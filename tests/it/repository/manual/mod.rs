@@ -1,12 +1,13 @@
 //! Runs the first program of the README and the code of the tutorial. The other files in this folder are the displayed code.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use harness::process::Process;
 use harness::{Cluster, promptly, until};
 use tokio::sync::mpsc;
 
+use crate::common::only_test;
 use crate::repository::tidy::read;
 
 /// A `main` of the manual in a child process, with default settings.
@@ -17,13 +18,7 @@ struct Program {
 
 impl Program {
     fn start(page: &str, nodes: &str) -> Self {
-        let mut command = Command::new(std::env::current_exe().expect("the path of this test"));
-        command.args([
-            "--exact",
-            &format!("repository::manual::{page}::helper_main"),
-            "--ignored",
-            "--nocapture",
-        ]);
+        let mut command = only_test(module_path!(), &format!("{page}::helper_main"));
         let mut process = Process::run(command.env("REDLOCK_NODES", nodes).stdout(Stdio::piped()));
         let output = BufReader::new(process.take_stdout()).lines();
         let (sender, lines) = mpsc::unbounded_channel();
