@@ -1,11 +1,12 @@
-//! Recipes of docs/recipes.md, each under the fault that it is for. Except for `elections.rs` and
-//! `graceful_shutdown.rs`, the other files in this folder are the displayed code.
+//! Recipes of docs/recipes.md, each under the fault that it is for. Except for `elections.rs`,
+//! `graceful_shutdown.rs` and `rate_limit.rs`, the other files in this folder are the displayed code.
 //!
 //! The recipes with SQL statements need a database, so their tests are in `examples/fenced_store`.
 
 mod elections;
 #[cfg(unix)]
 mod graceful_shutdown;
+mod rate_limit;
 
 #[test]
 fn tested_recipes_are_the_displayed_code() {
@@ -23,6 +24,7 @@ fn tested_recipes_are_the_displayed_code() {
         include_str!("shard.rs"),
         include_str!("long_ttl.rs"),
         include_str!("limit.rs"),
+        include_str!("rate.rs"),
         include_str!("quick.rs"),
         include_str!("claim.rs"),
         include_str!("fenced_redis.rs"),
