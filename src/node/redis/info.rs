@@ -127,7 +127,8 @@ fn started_unavailable(info: &InfoDict) -> bool {
 }
 
 /// Redis 7 and Valkey replay a script with several writes as the user `default`, and drop what it may not
-/// run. Without an append-only file, the errors have another cause.
+/// run. A transaction that a crash has torn gives errors, too. Without an append-only file, the errors have
+/// another cause.
 fn has_dropped_writes(info: &InfoDict) -> bool {
     let has_errors = info.get::<u64>("unexpected_error_replies").is_some_and(|errors| errors > 0);
     has_errors && info.get::<u64>("aof_enabled") != Some(0)
