@@ -636,6 +636,21 @@ fn password_is_never_shown() {
 }
 
 #[test]
+fn password_beside_a_port_from_kubernetes_is_hidden() {
+    for address in [
+        "redis://redis:tcp://10.0.0.1:6379:SECRET",
+        "redis://redis:tcp://10.0.0.1:6379/SECRET",
+        "redis://redis:tcp://10.0.0.1:6379?password=SECRET",
+        "redis://redis:tcp://SECRET:6379",
+        "redis://app:SECRET@redis:tcp://10.0.0.1:6379",
+        "redis://app:SECRET%40redis:tcp://10.0.0.1:6379",
+    ] {
+        let said = what_is_said_of(address).expect_err(address);
+        assert!(!said.contains("SECRET"), "{said}");
+    }
+}
+
+#[test]
 fn mistake_without_a_password_is_quoted_in_full() {
     for address in [
         "redis://a:1 redis://b:2",
@@ -647,6 +662,9 @@ fn mistake_without_a_password_is_quoted_in_full() {
         "redis://fe80::a",
         "redis://fe80::a:26379",
         "redis-a -p 6379",
+        "redis://redis:tcp://10.0.0.1:6379",
+        "redis://10.0.0.1:tcp://10.0.0.1:6379/2",
+        "redis://redis:tcp://[fd00::1]:6379",
     ] {
         let error = read(address).err().expect(address);
         assert!(error.contains(&format!("\"{address}\"")) && !error.contains("password"), "{error}");
