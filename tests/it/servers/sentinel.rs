@@ -7,11 +7,12 @@ use futures::future::join;
 use harness::pausable::PausableClient;
 use harness::proxy::Proxy;
 use harness::sentinels::{DividedNetwork, MASTER, Watched, address};
-use harness::{Cluster, PROMPT, SHORT_TTL, over, promptly, soon, until, until_within};
+use harness::{Cluster, PROMPT, SHORT_TTL, over, patient_connection, promptly, soon, until, until_within};
 use redlock_quorum::{AcquireError, ConnectError, FencingToken, Redlock, RedlockBuilder, RestartProtection};
 
 use crate::common::busy_locks::{Busy, PLAIN};
 use crate::common::connected;
+use crate::repository::tidy::read;
 
 /// The ttl and the `max_ttl` of locks that a failover must end. A test that must keep a lock uses [`SHORT_TTL`].
 const TTL: Duration = Duration::from_secs(1);
@@ -381,6 +382,25 @@ async fn sentinel_with_two_addresses_counts_once() {
     let proxy = Proxy::before(watched.sentinels[0].port()).await;
     let redlock = connect(watched.address().replace('@', &format!("@{},", proxy.address()))).await;
     drop(promptly(redlock.mutex("job").acquire()).await.expect("one of one Sentinel confirms"));
+}
+
+#[tokio::test]
+async fn documented_sentinel_user_can_lock_but_not_remove_the_master() {
+    const PERMISSIONS: &str = "+sentinel|myid +sentinel|master +sentinel|sentinels";
+    assert!(read("docs/sentinel.md").contains(&format!("`{PERMISSIONS}`")));
+    let watched = Watched::start(3, PROMPT).await;
+    for sentinel in &watched.sentinels {
+        let rule = format!("ACL SETUSER client on >guard {PERMISSIONS}");
+        sentinel.type_in::<()>(&rule).await.expect("an operator");
+    }
+    // With only one address, the client must ask for the other Sentinels.
+    let redlock = connect(address(&watched.sentinels[..1]) + "&sentinel_username=client").await;
+    drop(promptly(redlock.mutex("job").acquire()).await.expect("a majority confirms"));
+
+    let client = redis::Client::open(format!("redis://client:guard@{}", watched.sentinels[0].address()));
+    let mut connection = patient_connection(&client.expect("valid")).await.expect("logged in");
+    let removed = redis::cmd("SENTINEL").arg("REMOVE").arg(MASTER).exec_async(&mut connection).await;
+    assert_eq!(removed.expect_err("forbidden").code(), Some("NOPERM"));
 }
 
 #[tokio::test]
