@@ -83,7 +83,7 @@ jobs:
   public-api:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
-    timeout-minutes: 15
+    timeout-minutes: 45 # it builds each release
     steps:
       - uses: actions/checkout@v6
         with:
