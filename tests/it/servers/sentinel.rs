@@ -387,7 +387,7 @@ async fn sentinel_with_two_addresses_counts_once() {
 #[tokio::test]
 async fn documented_sentinel_user_can_lock_but_not_remove_the_master() {
     const PERMISSIONS: &str = "+sentinel|myid +sentinel|master +sentinel|sentinels";
-    assert!(read("docs/sentinel.md").contains(&format!("`{PERMISSIONS}`")));
+    assert!(read("docs/sentinel.md").contains(&format!("grant it `{PERMISSIONS}`")));
     let watched = Watched::start(3, PROMPT).await;
     for sentinel in &watched.sentinels {
         let rule = format!("ACL SETUSER client on >guard {PERMISSIONS}");
