@@ -3,6 +3,7 @@
 mod clocks;
 mod closed_connections;
 mod data_loss;
+mod durable_servers;
 mod error_replies;
 mod forgotten_connections;
 mod holder_process;
