@@ -49,7 +49,7 @@ impl ActiveClaim {
                 expires_in = ?state.expires_in,
                 max_ttl = ?max_ttl.as_duration(),
                 "another client's lock outlives max_ttl, so a restart of a server can give two holders: raise max_ttl, or \
-                 lower the ttl of that client"
+                 lower the ttl of that client (see docs/operations.md#changing-max_ttl)"
             );
         }
     }

@@ -158,7 +158,7 @@ pub(super) fn remedy(obstacle: Obstacle, config: &LockConfig) -> Option<String> 
             name(node)
         )),
         Obstacle::OtherSettings(node) => Some(format!(
-            "cannot vote while {} has the settings of other clients: use the same settings in all clients, then call reconfigure",
+            "cannot vote while {} has the settings of other clients: use the same settings in all clients, wait until every process with the old ones has ended, then call reconfigure (see docs/operations.md#changing-the-servers)",
             name(node)
         )),
     }
