@@ -19,7 +19,8 @@ use crate::values::{escaped_name, permits};
 Examples:
   # the same line in the crontab of every machine; one machine sends the report
   # --max-time ends a hung run: set it far above the longest normal one
-  0 * * * *  redlock once report --every 1h --no-overlap --max-time 15m --wait -- /srv/report.sh
+  # put pipes, > and && into the script: in this line, they would also run on machines that skip the job
+  0 * * * *  /usr/local/bin/redlock once report --every 1h --no-overlap --max-time 15m --wait -- /srv/report.sh
 
   # a migration in the start script of every replica; one runs it at a time, and the database records its version
   redlock run migrate -- ./manage.py migrate
@@ -37,7 +38,7 @@ Examples:
   # who runs the report, and has it run?
   redlock status report --every 1h
 
-  # find a stuck lock, and delete it
+  # find a stuck lock, and delete it after you have stopped its holder
   redlock list
   redlock release invoices/42
 
@@ -45,7 +46,9 @@ Examples:
 
 Write your Redis server to /etc/redlock.toml, on every machine the same:
 
-  nodes = [\"redis://:password@10.0.0.1\"]")
+  nodes = [\"redis://:password@10.0.0.1\"]
+
+In production, add restart_protection = \"strict\", and read docs/production.md.")
 )]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -92,8 +95,8 @@ pub(crate) enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a lock, even if a client holds it: its program is then stopped. A job that is done can then run
-    /// again
+    /// Delete a lock, even if a client holds it. Stop the holder first, or the next one can start before it
+    /// has stopped. A job that is done can then run again
     Release {
         /// The name of the lock. For a job or a permit, 'redlock status NAME' shows it. Exits with 0 also if
         /// there is nothing to delete, unless a server that does not answer may have the record of the job:
@@ -106,8 +109,8 @@ pub(crate) enum Verb {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Let servers that lost their data vote at once for fenced locks and elections. Only if no client holds
-    /// a lock
+    /// Let servers that lost their data vote at once for fenced locks and elections. Use it only if no client
+    /// holds a lock, or a second client can get that lock
     Bootstrap {
         /// Do not ask for confirmation
         #[arg(short, long)]
@@ -143,8 +146,9 @@ The program:
   gets the signals TERM, INT, HUP, QUIT, USR1 and USR2 that this command gets
   gets TERM if the lock cannot be renewed, and has up to a quarter of the ttl to end
   can read from the terminal, unless this command runs in the background
-If it is stopped, its processes end before the lock does. Daemons continue. So do other process groups
-that this command cannot find, as after a change of the process title or the user: see docs/signals.md.
+If it is stopped, its processes end before the lock does, unless the lock was deleted or the machine is
+paused. Daemons continue, as does work behind ssh, docker, su or sudo. So do other process groups that
+this command cannot find, as after a change of the process title or the user: see docs/signals.md.
 If it ends by itself, the rest of its process group is killed after 2s, or a shorter --grace.
 If it fails, its steps under 'timeout' also get TERM, and are killed after the same time.
 It can be another 'redlock run' or 'redlock once', if REDLOCK_PIDS is passed on.";

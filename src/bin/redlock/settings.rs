@@ -28,7 +28,7 @@ pub(crate) struct ConnectionOptions {
     #[arg(long, value_name = "FILE", global = true)]
     config: Option<PathBuf>,
     /// How long the lock stays if this machine dies: 10s by default. For more than 10s, first raise max_ttl
-    /// on all machines
+    /// on all machines, with the steps in docs/operations.md
     #[arg(long, value_name = "TIME", value_parser = duration, global = true)]
     ttl: Option<Duration>,
 }

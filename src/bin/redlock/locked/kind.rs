@@ -7,7 +7,8 @@ use crate::values::permits;
 
 #[derive(Args)]
 pub(crate) struct KindOptions {
-    /// Pass a fencing token to the program, in REDLOCK_TOKEN
+    /// Pass a fencing token to the program, in REDLOCK_TOKEN. Your store must check it, to reject the writes
+    /// of a former holder
     #[arg(long, conflicts_with = "if_unreachable")]
     pub(crate) fenced: bool,
     /// Allow N programs at the same time, on all machines together. Use the same N everywhere: the largest

@@ -32,7 +32,7 @@ pub(crate) struct OnceOptions {
 #[group(required = true, multiple = false)]
 struct SlotOptions {
     /// Run the program once in each period, for example 5m. 5m means 14:00, 14:05 and so on. Periods above 1h
-    /// use the local time
+    /// use the local time, so give all machines the same time zone
     #[arg(long, value_name = "TIME", value_parser = period)]
     every: Option<Duration>,
     /// Run the program once for this text, for example a version or a date
@@ -51,8 +51,8 @@ struct JobOptions {
     /// If another machine is running the program, wait until it is done. If it fails there, run it here
     #[arg(long)]
     wait: bool,
-    /// Do not start the program while an earlier run has not ended, on any machine. With --wait, wait for its
-    /// end
+    /// Do not start the program while an earlier run has not ended, on any machine. Use it on all machines:
+    /// it sees only runs with this option. With --wait, wait for the end of the earlier run
     #[arg(long)]
     no_overlap: bool,
     /// Do not run the program a second time, even if it fails. It can still run again with --if-unreachable
