@@ -129,7 +129,7 @@ impl Election {
         Leadership { handle: leadership.handle(), leadership: Some(leadership), thread: self.thread.clone() }
     }
 
-    /// Deletes the lock of a leader that hangs. See
+    /// Deletes the lock of a leader that hangs. **Stop that leader first:** see
     /// [`Election::force_release`](crate::Election::force_release).
     ///
     /// # Errors
@@ -229,7 +229,8 @@ impl Leadership {
     }
 
     /// Resigns, and reports whether the nodes still had its keys. So it can return `Ok` after a
-    /// [loss](Leadership::is_lost). The next candidate can be elected immediately.
+    /// [loss](Leadership::is_lost). The next candidate can be elected immediately, so stop the work of a
+    /// leader before this call.
     ///
     /// # Errors
     ///

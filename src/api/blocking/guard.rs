@@ -85,7 +85,7 @@ impl Guard {
     }
 
     /// Checks that the lock is valid for at least this time. Call it before a step that must not be
-    /// interrupted.
+    /// interrupted. For its limits, see [`Guard::ensure_valid_for`](crate::Guard::ensure_valid_for).
     ///
     /// # Errors
     ///

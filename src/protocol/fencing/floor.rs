@@ -18,8 +18,9 @@ use crate::protocol::wire::{Answer, NodeIndex};
 /// example because one of three is down, and another has restarted.
 ///
 /// New tokens then start 10 minutes ahead of the clocks of the nodes. They are larger than all earlier ones,
-/// unless a node has lost data, and these clocks differ or were set back. This setting decides when the
-/// clocks may be used. The least strict client of a namespace decides for all.
+/// unless a node has lost data, and these clocks differ or were set back, or a client has a wrong list of
+/// nodes. This setting decides when the clocks may be used. The least strict client of a namespace decides
+/// for all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FencingAfterDataLoss {
@@ -35,6 +36,11 @@ pub enum FencingAfterDataLoss {
     WaitForAll,
     /// When a majority has answered, and no node has other settings. All must answer if the clock of a node
     /// is more than 10 minutes ahead of the client's. A restarted node measures its wait on its own clock.
+    ///
+    /// This keeps elections available. But **a wrong clock after a loss of data, or a wrong list of nodes,
+    /// can give two holders, and tokens that go back.** The
+    /// [manual](crate::guide::guarantees#wrong-clocks-and-wrong-lists-of-servers) has both cases, and the
+    /// risks that remain with [`WaitForAll`](Self::WaitForAll).
     #[default]
     TrustTheClock,
     /// Never. An operator has to call [`bootstrap`](crate::Redlock::bootstrap), also for each new namespace.

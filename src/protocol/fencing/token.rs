@@ -27,7 +27,8 @@ use crate::protocol::time::Instant;
 /// A number that increases with every acquisition of a [fenced mutex](crate::FencedMutex). It is also the
 /// term of a leader.
 ///
-/// Your store remembers the largest token, and rejects requests with a smaller one.
+/// Your store remembers the largest token, and rejects requests with a smaller one. Tokens can go back if
+/// [a clock or a list of servers is wrong](crate::guide::guarantees#wrong-clocks-and-wrong-lists-of-servers).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(u64);
 
