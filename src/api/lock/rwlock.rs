@@ -13,8 +13,9 @@ use crate::client::request::Access;
 /// [`read`](RwLock::read) and [`write`](RwLock::write) do not acquire it. They return a [`Mutex`] for one
 /// side, with all its settings and calls: await it, or call `run` or `try_acquire`.
 ///
-/// * Readers and writers wait in one queue, so by default, neither side starves: a writer at its head keeps
-///   out new readers.
+/// * Readers and writers wait in one queue, and a writer at its head keeps out new readers. So by default,
+///   neither side starves, within the limits of [Fair share](crate::guide::guarantees#locks): a distant
+///   waiter can still time out beside several busy clients.
 /// * **Do not nest reads.** The second one can wait behind a writer, which waits for the first. There is no
 ///   upgrade or downgrade, either.
 /// * A [mutex](crate::Redlock::mutex) with the same name is a writer, also in older versions of this library.
