@@ -41,7 +41,7 @@ locks! {
     FencedMutex,
     /// A lock on several resources. See [`MutexAll`](crate::MutexAll).
     MutexAll,
-    /// Lets at most N clients work at the same time. See [`Semaphore`](crate::Semaphore).
+    /// Lets at most N callers work at the same time. See [`Semaphore`](crate::Semaphore).
     Semaphore,
     /// A [`Mutex`], [`FencedMutex`], [`MutexAll`] or [`Semaphore`], created with `into()`. See
     /// [`AnyLock`](crate::AnyLock). The token of a fenced lock is `guard.handle().fencing_token()`.
