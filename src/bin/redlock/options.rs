@@ -95,8 +95,9 @@ pub(crate) enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a lock, even if a client holds it. Stop the holder first, or the next one can start before it
-    /// has stopped. A job that is done can then run again
+    /// Delete a lock, even if a client holds it. Stop the holder first: otherwise, the next holder can start
+    /// before the former one has stopped. For a job that is done, deletes its record, so that it can run
+    /// again
     Release {
         /// The name of the lock. For a job or a permit, 'redlock status NAME' shows it. Exits with 0 also if
         /// there is nothing to delete, unless a server that does not answer may have the record of the job:

@@ -18,9 +18,9 @@ use crate::protocol::wire::{Answer, NodeIndex};
 /// example because one of three is down, and another has restarted.
 ///
 /// New tokens then start 10 minutes ahead of the clocks of the nodes. They are larger than all earlier ones,
-/// unless a node has lost data, and these clocks differ or were set back, or a client has a wrong list of
-/// nodes. This setting decides when the clocks may be used. The least strict client of a namespace decides
-/// for all.
+/// unless a node has lost data, and these clocks differ or were set back. A client with a wrong list of nodes
+/// can also get a smaller token. This setting decides when the clocks may be used. The least strict client of
+/// a namespace decides for all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FencingAfterDataLoss {
