@@ -74,7 +74,7 @@ impl ElectionState {
                 "is new or has restarted; wait_for_all needs a client that runs for max_ttl, and may need all nodes"
             }
             FencingAfterDataLoss::WaitForAnOperator => {
-                "is new or has restarted; wait_for_an_operator needs a client that runs for max_ttl, and may need bootstrap"
+                "is new or has restarted; wait_for_an_operator needs a client that runs for max_ttl, and may need bootstrap, which is safe only while no client holds a lock"
             }
             FencingAfterDataLoss::TrustTheClock if rest.is_zero() => {
                 "has ended its wait, but needs a majority that replies, right clocks, and no node that has had other settings within max_ttl"

@@ -123,11 +123,11 @@ impl Votes<'_> {
             return Ok(());
         }
         if self.map.masters().len() == 1 {
-            return Err("the Redis Cluster has only one master: remove ?votes=3 from the address".to_owned());
+            return Err("the Redis Cluster has only one master: remove ?votes=3 from the address in all clients (see docs/cluster.md#number-of-votes)".to_owned());
         }
         let [one, two, three] = tags.map(|tag| tag.slot());
         Err(format!(
-            "all three votes are on the same server, {first}: move two of the hash slots {one}, {two} and {three} to other masters"
+            "all three votes are on the same server, {first}: synchronize the masters' clocks, stop the holders, and move two of the hash slots {one}, {two} and {three} to other masters (see docs/cluster.md#moving-hash-slots)"
         ))
     }
 
