@@ -46,8 +46,7 @@ pub(crate) struct Peer {
     pub is_only_master: bool,
     /// The last reason why the node could not vote. It is kept when the node can vote again.
     pub waits_because: Option<Arc<str>>,
-    /// The setting of the server because of which the client ignores `appendfsync_always`.
-    pub contradicting_setting: Option<String>,
+    pub durability: Durability,
     pub cannot_notify_because: Option<&'static str>,
     /// The handshake has shown no restriction of `EVAL` or `EVALSHA`.
     pub accepts_script_text: bool,
@@ -84,11 +83,22 @@ pub(crate) struct ServerInfo {
     pub started_with_data: bool,
     pub started_unavailable: bool,
     pub always_master: bool,
-    /// If the node has `appendfsync_always`: which setting of the server contradicts it.
-    pub contradicting_setting: Option<String>,
+    pub durability: Durability,
     /// The server has probably not replayed all of its append-only file. `false` proves nothing.
     pub has_dropped_writes: bool,
     pub missing: Option<Missing>,
+}
+
+/// Whether the settings of a server agree with the node's `appendfsync_always`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Durability {
+    /// The node does not have this option.
+    NotClaimed,
+    Confirmed,
+    /// The server does not show its settings, so the client trusts the option.
+    Unchecked,
+    /// The client ignores the option, because of the setting that this names.
+    Contradicted(String),
 }
 
 /// What restart protection needs, but a server does not report.
@@ -109,7 +119,7 @@ impl ServerInfo {
 
     /// Returns whether nothing that the server reports contradicts `appendfsync_always`.
     pub(crate) fn may_be_durable(&self) -> bool {
-        self.contradicting_setting.is_none() && !self.has_dropped_writes
+        !matches!(self.durability, Durability::Contradicted(_)) && !self.has_dropped_writes
     }
 
     /// Returns the policy by which the server may evict keys. `None` if it never does.

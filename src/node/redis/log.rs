@@ -71,7 +71,7 @@ impl NodeLog {
 
     /// Reports the server of a new connection.
     pub(super) fn server(&mut self, node: &str, link: &Link) {
-        let risks = Risk::all_of(link.info.contradicting_setting.as_deref(), Some(&link.info));
+        let risks = Risk::all_of(&link.info.durability, Some(&link.info));
         for risk in risks.iter().filter(|risk| !self.risks.contains(risk)) {
             risk.log(node);
         }

@@ -133,6 +133,15 @@ impl Server {
 
     /// Returns false if another process has the port.
     async fn try_start(&mut self, more: &[&str]) -> bool {
+        let mut process = self.spawn(more);
+        let is_up = self.comes_up(&mut process).await;
+        if is_up {
+            self.condition = Condition::Running(process);
+        }
+        is_up
+    }
+
+    fn spawn(&mut self, more: &[&str]) -> Process {
         let port = self.port.to_string();
         let mut arguments = owned(&ARGUMENTS);
         arguments.extend(restricted_user());
@@ -148,12 +157,7 @@ impl Server {
             arguments.extend(owned(&["--cluster-bus-port-protected-mode", "no"]));
         }
         self.reserved_port = None;
-        let mut process = Process::start(self.directory.path(), &arguments, &self.surroundings);
-        let is_up = self.comes_up(&mut process).await;
-        if is_up {
-            self.condition = Condition::Running(process);
-        }
-        is_up
+        Process::start(self.directory.path(), &arguments, &self.surroundings)
     }
 
     /// Waits until the process answers. Returns false if it exits instead.
@@ -235,6 +239,14 @@ impl Server {
             assert!(started.elapsed() < PROMPT, "{} still loads its data", self.address());
             tokio::time::sleep(POLL).await;
         }
+    }
+
+    /// Kills the server, and checks that it exits when it is started with its data and more arguments.
+    pub async fn fail_to_restart(&mut self, more: &[&str]) {
+        self.kill();
+        let mut process = self.spawn(more);
+        crate::until("the exit of the server", async || process.has_ended()).await;
+        self.kill();
     }
 
     /// Kills the server and starts it again. Returns while it loads its data, and replies `LOADING` after each key.

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use crate::repository::tidy::read;
+use harness::pausable::PausableClient;
 use harness::process::{Directory, Process, command_without_settings, free_port, spawn_watchdog};
 use harness::{LONG_TTL, SHORT_TTL, promptly, until};
-use redlock_quorum::{AcquireError, NodeConfig, Redlock, RedlockBuilder, RestartProtection};
+use redlock_quorum::{AcquireError, NodeConfig, Once, Redlock, RedlockBuilder, RestartProtection};
 
 /// Servers that the launcher has started. They end with the test, even if its process is killed.
 struct Launched {
@@ -43,6 +44,7 @@ impl Launched {
             .args(arguments)
             .env("REDIS_CLUSTER_DIR", self.directory.path().join("state"))
             .env("REDIS_CLUSTER_PORT", self.port.to_string())
+            .env("REDLOCK_MAX_TTL_SECONDS", SHORT_TTL.as_secs().to_string())
             .output()
             .expect("bash");
         println!("{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -106,6 +108,33 @@ async fn launched_servers_can_vote_at_once_after_a_restart() {
     let strict = builder(&bare).restart_protection(RestartProtection::Strict).connect();
     let refused = promptly(strict).await.expect("all nodes are reachable").mutex("job").try_acquire().await;
     assert!(matches!(refused, Err(AcquireError::NotReady { .. })), "{refused:?}");
+}
+
+/// The torn end has the key of a holder that notices no restart.
+#[tokio::test]
+async fn launched_server_with_a_torn_file_keeps_earlier_data() {
+    let (launched, node) = Launched::start("1");
+    let short = || builder(std::slice::from_ref(&node)).ttl(SHORT_TTL).max_ttl(SHORT_TTL);
+    let job = async |redlock: &Redlock| redlock.once("earlier").slot("1").run(async |_lock| ()).await;
+    let paused = PausableClient::connect(short()).await;
+    assert_eq!(promptly(job(&paused)).await.expect("a quorum"), Once::Ran(()));
+    let holder = promptly(paused.mutex("job").acquire()).await.expect("free");
+    paused.pause().await;
+
+    launched.done(&["kill", "1"]);
+    let folder = launched.directory.path().join("state/node-1");
+    let files = ["appendonlydir/appendonly.aof.1.incr.aof", "appendonly.aof"].map(|name| folder.join(name));
+    let file = files.iter().find(|file| file.exists()).expect("an append-only file");
+    let log = std::fs::read(file).expect("a readable file");
+    let in_key = log.windows(11).position(|bytes| bytes == b"redlock:job").expect("the key");
+    std::fs::write(file, &log[..in_key]).expect("a writable file");
+    assert_eq!(launched.run(&["restart", "1"]).as_deref(), Some(""));
+
+    let rival = promptly(short().connect()).await.expect("the server runs");
+    let attempt = promptly(rival.mutex("job").try_acquire()).await.expect("the server votes at once");
+    assert!(attempt.is_some() && !holder.is_valid());
+    assert!(matches!(promptly(job(&rival)).await, Ok(Once::Skipped(_))));
+    assert_eq!(rival.diagnose().await.findings(), []);
 }
 
 #[tokio::test]
