@@ -1,5 +1,7 @@
 //! Tests users with few rights, wrong and changed passwords, and Unix sockets, on real servers.
 
+mod repair;
+
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;

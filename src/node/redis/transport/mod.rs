@@ -10,8 +10,10 @@
 //! | `login.rs` | logs in, and chooses RESP3 or RESP2 |
 //! | `handshake.rs` | finds out who the server is, and what it allows |
 //! | `link.rs` | the result of the handshake |
+//! | `denied_lists.rs` | which wait lists the server has refused since then |
 
 pub(super) mod connection;
+mod denied_lists;
 mod dial;
 pub(super) mod handshake;
 pub(super) mod linger;

@@ -1,0 +1,150 @@
+//! An operator denies the keys of running clients by mistake, and then repairs the ACL.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::future::join_all;
+use harness::proxy::{Direction, Proxy};
+use harness::{Cluster, SHORT_TTL, Server, over, promptly, until};
+use redlock_quorum::{AnyLock, NodeConfig, Redlock};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
+
+use crate::common::{acquired, connected, in_the_end, ms, new_runtime, released, type_into};
+
+const MISTAKE: &str = "ACL SETUSER locks resetkeys ~cache:*";
+const REPAIR: &str = "ACL SETUSER locks resetkeys ~redlock:* ~redlock#* ~shop:* ~shop#*";
+
+/// How often the server has denied keys whose names contain `part`.
+async fn denials(server: &Server, part: &str) -> u64 {
+    let entries: Vec<HashMap<String, redis::Value>> = server.type_in("ACL LOG 128").await;
+    let mut sum = 0;
+    for entry in entries {
+        let object: String = redis::from_redis_value_ref(&entry["object"]).expect("a name");
+        if object.contains(part) {
+            sum += redis::from_redis_value_ref::<u64>(&entry["count"]).expect("a number");
+        }
+    }
+    sum
+}
+
+fn each_kind(redlock: &Redlock) -> [AnyLock; 5] {
+    [
+        redlock.mutex("mutex").into(),
+        redlock.fenced_mutex("fenced").into(),
+        redlock.semaphore("semaphore", 1).into(),
+        redlock.mutex_all(["one", "other"]).into(),
+        redlock.rwlock("rwlock").write().into(),
+    ]
+}
+
+/// Takes the lock again at once after each release, and counts its turns.
+async fn keep_busy(lock: AnyLock, turns: Arc<AtomicUsize>) {
+    loop {
+        let work = |_| {
+            turns.fetch_add(1, Ordering::Relaxed);
+            sleep(ms(100))
+        };
+        if lock.run(work).await.is_err() {
+            sleep(ms(1)).await;
+        }
+    }
+}
+
+async fn is_fair_after_a_repair(nodes: usize, namespace: &str) {
+    let cluster = Cluster::start(nodes).await;
+    type_into(&cluster.servers, &[REPAIR]).await;
+    let client =
+        async || connected(cluster.builder().ttl(SHORT_TTL).max_ttl(SHORT_TTL)).await.namespace(namespace);
+    let (busy, other) = (client().await, client().await);
+    promptly(busy.bootstrap()).await.expect("no lock is held");
+    let turns: [Arc<AtomicUsize>; 5] = Default::default();
+    let (mut busy_tasks, mut other_tasks) = (JoinSet::new(), JoinSet::new());
+    for ((busy, other), turns) in each_kind(&busy).into_iter().zip(each_kind(&other)).zip(&turns) {
+        busy_tasks.spawn(keep_busy(busy, turns.clone()));
+        other_tasks.spawn(keep_busy(other, Arc::default()));
+    }
+    until("turns", async || turns.iter().all(|turns| turns.load(Ordering::Relaxed) > 1)).await;
+
+    type_into(&cluster.servers, &[MISTAKE]).await;
+    sleep(ms(1_000)).await;
+    type_into(&cluster.servers, &[REPAIR]).await;
+    other_tasks.shutdown().await;
+
+    join_all(each_kind(&other).into_iter().zip(&turns).map(async |(lock, turns)| {
+        let mut overtaken = 0;
+        for _ in 0..10 {
+            let before = turns.load(Ordering::Relaxed);
+            until("a turn of the busy client", async || turns.load(Ordering::Relaxed) > before).await;
+            let turn = promptly(lock.clone().wait_forever().run(async |_lock| turns.load(Ordering::Relaxed)));
+            overtaken += turn.await.expect("its turn comes") - before;
+        }
+        assert!(overtaken < 50, "{lock:?}: 10 turns, and {overtaken} of the busy client");
+    }))
+    .await;
+}
+
+/// Guarantee: Fair share
+#[tokio::test]
+async fn repair_under_load_restores_the_fair_share() {
+    is_fair_after_a_repair(1, "redlock").await;
+}
+
+#[tokio::test]
+async fn repair_of_a_second_namespace_restores_the_fair_share() {
+    is_fair_after_a_repair(3, "shop").await;
+}
+
+/// Only one command is denied, and it has a wait list.
+#[tokio::test]
+async fn repair_before_the_retry_restores_the_wait_lists() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let proxy = Proxy::before(server.port()).await;
+    let node = NodeConfig::new(proxy.address()).username("locks").password("secret");
+    // A reconnect would restore the lists, too.
+    let redlock = connected(over([node]).node_timeout(harness::PROMPT)).await;
+    let guard = acquired(redlock.mutex("a")).await;
+    type_into(&cluster.servers, &[MISTAKE]).await;
+    proxy.hold([Direction::ToClient]);
+    let release = tokio::spawn(released(guard));
+    until("a denied release", async || denials(server, "redlock:a").await > 0).await;
+    type_into(&cluster.servers, &[REPAIR]).await;
+    proxy.release([Direction::ToClient]);
+    release.await.expect("no panic").expect("the lock was held");
+
+    let _holder = acquired(cluster.redlock().await.mutex("b")).await;
+    let _waiter = tokio::spawn(in_the_end(redlock.mutex("b")));
+    until("a wait list", async || server.type_in("EXISTS redlock#wait:b").await).await;
+}
+
+/// The user lacks the wait lists of `shop` on purpose. Nobody reads the reply to the last release.
+#[tokio::test]
+async fn user_without_wait_lists_probes_only_after_a_repair() {
+    const RESTRICTED: &str = "ACL SETUSER locks resetkeys ~redlock#* ~shop:*";
+    let cluster = Arc::new(Cluster::start(1).await);
+    let servers = cluster.clone();
+    let program = move || async move {
+        let server = &servers.servers[0];
+        server.type_in::<()>(RESTRICTED).await;
+        let redlock = servers.redlock().await.namespace("shop");
+        for _ in 0..10 {
+            released(acquired(redlock.mutex("a")).await).await.expect("the lock was held");
+        }
+        assert_eq!(denials(server, "shop").await, 1);
+
+        let (guard, last) = (acquired(redlock.mutex("a")).await, acquired(redlock.mutex("last")).await);
+        server.type_in::<()>(MISTAKE).await;
+        released(guard).await.expect_err("the key is denied");
+        server.type_in::<()>(RESTRICTED).await;
+        until("a probe", async || denials(server, "shop#wait").await == 2).await;
+        for _ in 0..10 {
+            released(acquired(redlock.mutex("a")).await).await.expect("the lock was held");
+        }
+        drop(last);
+    };
+    spawn_blocking(move || new_runtime().block_on(program())).await.expect("no panic");
+    cluster.assert_nothing_left().await;
+    assert_eq!(denials(&cluster.servers[0], "shop#wait").await, 2);
+}
