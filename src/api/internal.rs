@@ -60,6 +60,11 @@ pub fn is_login_rejected(redlock: &Redlock) -> bool {
     nodes.iter().filter(|node| node.rejects_login()).count() > Quorum::of(nodes.len()).tolerated_failures()
 }
 
+/// Why certificate files were unusable at the last attempts to connect. The library warns of this in its log.
+pub fn tls_file_problems(redlock: &Redlock) -> impl Iterator<Item = String> {
+    redlock.client.context.nodes.iter().filter_map(|node| node.tls_file_problem())
+}
+
 /// Whether too few nodes have confirmed the release of this lock, or of one in its set.
 pub fn is_release_unconfirmed(lock: &LockHandle) -> bool {
     lock.locks().any(|lock| lock.is_release_unconfirmed())

@@ -1,10 +1,11 @@
 //! Tells the user why too few servers can vote, and for how long, and which of them can lose locks.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use redlock_quorum::internal::{notice_new_servers, risks, start_client};
+use redlock_quorum::internal::{notice_new_servers, risks, start_client, tls_file_problems};
 use redlock_quorum::{
     ConnectError, Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, RedlockBuilder, Report,
     Severity,
@@ -101,6 +102,20 @@ pub(crate) async fn explain_start(redlock: &Redlock, verbose: bool) {
     }
     if verbose && diagnosis.voting() < diagnosis.majority() {
         explain_missing_quorum(&diagnosis);
+    }
+}
+
+/// Prints each new problem with a certificate file, and never completes. Cron must send a mail for this,
+/// because the certificate in use will expire, and the next command cannot start.
+pub(crate) async fn report_tls_files(redlock: &Redlock) {
+    let mut reported = BTreeSet::new();
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        let problems: BTreeSet<_> = tls_file_problems(redlock).collect();
+        for problem in problems.difference(&reported) {
+            warn(format_args!("a TLS file is unusable, so the last good one stays in use: {problem}"));
+        }
+        reported = problems;
     }
 }
 

@@ -170,6 +170,11 @@ fn invalid_file_names_the_setting() {
         (r#"{"renewal": "sometimes"}"#, r#"renewal is "sometimes", but must be while_held or never"#),
         (r#"{"nodes": [{"address": "a", "pasword": "secret"}]}"#, "unknown setting \"pasword\""),
         (r#"{"nodes": [{"address": "a", "ca_certificate": "/no/file"}]}"#, r#"ca_certificate "/no/file""#),
+        #[cfg(feature = "tls")]
+        (
+            r#"{"nodes": [{"address": "a", "reload_certificates": true}]}"#,
+            "is true, but needs a regular file",
+        ),
         (r#"{"namespace": "a", "ttl": "9s", "namespace": "b"}"#, "namespace must be set only once"),
         (r#"{"nodes": "a", "nodes": "b"}"#, "nodes must be set only once"),
         (r#"{"nodes": [{"address": "a", "database": 1, "database": 2}]}"#, "database must be set only once"),

@@ -1,5 +1,7 @@
 //! TLS connections to real servers, with new certificates for each test.
 
+mod renewal;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -145,11 +147,9 @@ async fn feature_tls_neither_installs_nor_uses_a_default_provider() {
     gets_a_lock(builder).await;
 }
 
-/// The Sentinel and the master have certificates for different host names.
-#[tokio::test]
-async fn sentinel_and_master_are_reached_over_tls() {
-    let authority = Authority::new("ours");
-    let master = cluster(1, &authority, &["127.0.0.1"], &NOT_ASKING).await;
+/// The Sentinel and the master have certificates for different host names. Also returns the node's address.
+async fn master_and_sentinel(authority: &Authority) -> (Cluster, Sentinel, String) {
+    let master = cluster(1, authority, &["127.0.0.1"], &NOT_ASKING).await;
     let identity = authority.sign(&["localhost"]);
     let sentinel = Sentinel::start(&master.servers[0], 1, PROMPT, |directory, port| {
         let tls = only_tls(&identity, &authority.pem(), directory, port);
@@ -157,6 +157,13 @@ async fn sentinel_and_master_are_reached_over_tls() {
     })
     .await;
     let address = format!("rediss+sentinel://localhost:{}/mymaster?sentinel_password=guard", sentinel.port());
+    (master, sentinel, address)
+}
+
+#[tokio::test]
+async fn sentinel_and_master_are_reached_over_tls() {
+    let authority = Authority::new("ours");
+    let (master, _sentinel, address) = master_and_sentinel(&authority).await;
     let builder = over([NodeConfig::new(address).ca_certificate(authority.pem())]);
     let mut redlock = None;
     until("the Sentinel has watched the master for two seconds", async || {
@@ -167,10 +174,8 @@ async fn sentinel_and_master_are_reached_over_tls() {
     use_lock_in_every_way(&redlock.expect("connected"), &master).await;
 }
 
-/// Some managed clusters announce IP addresses, but their certificates only contain the configured host name.
-#[tokio::test]
-async fn cluster_member_may_have_a_certificate_for_the_configured_name() {
-    let authority = Authority::new("ours");
+/// Announces its IP address, but its certificate only contains `localhost`.
+async fn only_cluster_member(authority: &Authority) -> Server {
     let bus = free_port().to_string();
     let member = [
         &["--cluster-enabled", "yes", "--cluster-port", &bus, "--tls-cluster", "yes"][..],
@@ -179,6 +184,14 @@ async fn cluster_member_may_have_a_certificate_for_the_configured_name() {
     .concat();
     let server = server_as(&authority.sign(&["localhost"]), &authority.pem(), &member).await;
     server.type_in::<()>("CLUSTER ADDSLOTSRANGE 0 16383").await;
+    server
+}
+
+/// Some managed clusters announce IP addresses, but their certificates only contain the configured host name.
+#[tokio::test]
+async fn cluster_member_may_have_a_certificate_for_the_configured_name() {
+    let authority = Authority::new("ours");
+    let server = only_cluster_member(&authority).await;
     let connect = async |host: &str| {
         let address = format!("rediss+cluster://{host}:{}", server.port());
         over([NodeConfig::new(address).ca_certificate(authority.pem())]).connect().await

@@ -226,6 +226,13 @@ impl Target {
         self.tls.as_ref()
     }
 
+    /// Returns why a certificate file was unusable at the last connect to the server, or to one that names it.
+    #[cfg(feature = "tls-no-provider")]
+    pub(crate) fn tls_file_problem(&self) -> Option<String> {
+        let hosts = self.directory.iter().flat_map(|directory| &directory.hosts);
+        [self].into_iter().chain(hosts).find_map(|target| target.tls()?.file_problem())
+    }
+
     /// Returns the settings for a member of a cluster whose certificate contains the configured name, not its
     /// own.
     #[cfg(feature = "tls-no-provider")]
