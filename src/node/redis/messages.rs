@@ -98,11 +98,6 @@ impl Notifications {
         (notifies, may_use_wait_lists)
     }
 
-    /// Returns the namespace whose wait lists the handshake has tested.
-    pub(super) fn namespace(&self) -> &[u8] {
-        self.namespace.as_bytes()
-    }
-
     /// Returns the name of the [marker](crate::protocol::fencing::marker) of the client's namespace.
     pub(super) fn marker(&self) -> Vec<u8> {
         Key::of_lock(&self.namespace, b"-").marker().concat()

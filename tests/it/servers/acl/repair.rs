@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, SHORT_TTL, Server, over, promptly, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, SHORT_WAIT, Server, over, promptly, until};
 use redlock_quorum::{AnyLock, NodeConfig, Redlock};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -96,32 +96,40 @@ async fn repair_of_a_second_namespace_restores_the_fair_share() {
     is_fair_after_a_repair(3, "shop").await;
 }
 
-/// Only one command is denied, and it has a wait list.
+/// The proxy delays the replies, so that each mistake hits only what the client has just sent: first the release with its wait
+/// list, and then the probe.
 #[tokio::test]
-async fn repair_before_the_retry_restores_the_wait_lists() {
+async fn two_short_mistakes_cost_no_wait_list() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
+    server.type_in::<()>(REPAIR).await;
     let proxy = Proxy::before(server.port()).await;
     let node = NodeConfig::new(proxy.address()).username("locks").password("secret");
     // A reconnect would restore the lists, too.
-    let redlock = connected(over([node]).node_timeout(harness::PROMPT)).await;
+    let redlock = connected(over([node]).node_timeout(PROMPT)).await.namespace("shop");
     let guard = acquired(redlock.mutex("a")).await;
-    type_into(&cluster.servers, &[MISTAKE]).await;
-    proxy.hold([Direction::ToClient]);
-    let release = tokio::spawn(released(guard));
-    until("a denied release", async || denials(server, "redlock:a").await > 0).await;
-    type_into(&cluster.servers, &[REPAIR]).await;
-    proxy.release([Direction::ToClient]);
-    release.await.expect("no panic").expect("the lock was held");
 
-    let _holder = acquired(cluster.redlock().await.mutex("b")).await;
+    server.type_in::<()>(MISTAKE).await;
+    proxy.delay([Direction::ToClient], SHORT_WAIT);
+    let release = tokio::spawn(released(guard));
+    until("a denied release", async || denials(server, "shop:a").await == 1).await;
+    server.type_in::<()>(REPAIR).await;
+    until("the release without the list", async || server.value("shop:a").await.is_none()).await;
+
+    server.type_in::<()>(MISTAKE).await;
+    release.await.expect("no panic").expect("the lock was held");
+    until("a denied probe", async || denials(server, "shop#wait").await == 1).await;
+    server.type_in::<()>(REPAIR).await;
+    proxy.heal();
+
+    let _holder = acquired(cluster.redlock().await.namespace("shop").mutex("b")).await;
     let _waiter = tokio::spawn(in_the_end(redlock.mutex("b")));
-    until("a wait list", async || server.type_in("EXISTS redlock#wait:b").await).await;
+    until("a wait list", async || server.type_in("EXISTS shop#wait:b").await).await;
 }
 
 /// The user lacks the wait lists of `shop` on purpose. Nobody reads the reply to the last release.
 #[tokio::test]
-async fn user_without_wait_lists_probes_only_after_a_repair() {
+async fn user_without_wait_lists_probes_once_and_leaves_no_key() {
     const RESTRICTED: &str = "ACL SETUSER locks resetkeys ~redlock#* ~shop:*";
     let cluster = Arc::new(Cluster::start(1).await);
     let servers = cluster.clone();
@@ -129,16 +137,12 @@ async fn user_without_wait_lists_probes_only_after_a_repair() {
         let server = &servers.servers[0];
         server.type_in::<()>(RESTRICTED).await;
         let redlock = servers.redlock().await.namespace("shop");
-        for _ in 0..10 {
-            released(acquired(redlock.mutex("a")).await).await.expect("the lock was held");
-        }
-        assert_eq!(denials(server, "shop").await, 1);
+        released(acquired(redlock.mutex("a")).await).await.expect("the lock was held");
 
         let (guard, last) = (acquired(redlock.mutex("a")).await, acquired(redlock.mutex("last")).await);
         server.type_in::<()>(MISTAKE).await;
         released(guard).await.expect_err("the key is denied");
         server.type_in::<()>(RESTRICTED).await;
-        until("a probe", async || denials(server, "shop#wait").await == 2).await;
         for _ in 0..10 {
             released(acquired(redlock.mutex("a")).await).await.expect("the lock was held");
         }
@@ -146,5 +150,6 @@ async fn user_without_wait_lists_probes_only_after_a_repair() {
     };
     spawn_blocking(move || new_runtime().block_on(program())).await.expect("no panic");
     cluster.assert_nothing_left().await;
+    // The first release, and the probe.
     assert_eq!(denials(&cluster.servers[0], "shop#wait").await, 2);
 }
