@@ -65,12 +65,10 @@ async fn server_and_secret(authority: &Authority) -> (Server, Secret) {
 
 /// The server also forgets its TLS sessions, so the next connection needs the certificates.
 async fn reconfigure(server: &Server, authorities: &str, identity: &Identity) {
-    write(server.directory(), "ca.pem", authorities);
+    let path = write(server.directory(), "ca.pem", authorities);
     write(server.directory(), "key.pem", &identity.key);
-    // Redis reads its files again only if a path changes.
-    let certificate =
-        write(server.directory(), &format!("{}.pem", rand::random::<u64>()), &identity.certificate);
-    server.ask::<()>(redis::cmd("CONFIG").arg(&["SET", "tls-cert-file", &certificate])).await;
+    write(server.directory(), "cert.pem", &identity.certificate);
+    server.ask::<()>(redis::cmd("CONFIG").arg(&["SET", "tls-ca-cert-file", &path])).await;
     server.kill_clients().await;
 }
 
