@@ -66,12 +66,16 @@ impl Server {
         std::fs::metadata(self.log()).expect("a log").len()
     }
 
-    /// Restarts the server with the first `length` bytes of its log, as after a power failure.
-    pub async fn restart_with_a_log_of(&mut self, length: u64) {
+    /// Kills the server, and keeps the first `length` bytes of its log, as in a power failure.
+    pub fn cut_log(&mut self, length: u64) {
         self.kill();
         let log: File = OpenOptions::new().write(true).open(self.log()).expect("a log");
         log.set_len(length).expect("a file of our own");
-        drop(log);
+    }
+
+    /// Restarts the server with the first `length` bytes of its log.
+    pub async fn restart_with_a_log_of(&mut self, length: u64) {
+        self.cut_log(length);
         self.restart_with_its_data(&[]).await;
         until("its log is read", async || self.info("persistence", "loading").await == "0").await;
     }

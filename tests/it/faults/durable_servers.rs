@@ -45,6 +45,16 @@ async fn paused_holder(server: &Server) -> (PausableClient, Guard) {
     (client, guard)
 }
 
+/// The file of the stopped server ends inside a transaction, before the key of a paused holder.
+async fn crash_that_loses_a_lock() -> (Server, (PausableClient, Guard)) {
+    let mut server = Server::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await;
+    write_transaction(&server).await;
+    let torn = server.log_length() - "EXEC\r\n".len() as u64;
+    let holder = paused_holder(&server).await;
+    server.cut_log(torn);
+    (server, holder)
+}
+
 /// Steps 2 and 3 in docs/servers.md.
 async fn rewrite_and_restart(server: &mut Server) {
     let page = include_str!("../../../docs/servers.md");
@@ -105,8 +115,7 @@ async fn server_that_may_cut_a_corrupt_tail_waits() {
 /// Without the rewrite, the server would not start. Without the wait, it would vote while the dropped lock is valid.
 #[tokio::test]
 async fn steps_for_a_running_server_give_no_second_holder() {
-    let mut server = server_with_a_torn_file().await;
-    let (_client, holder) = paused_holder(&server).await;
+    let (mut server, (_client, holder)) = crash_that_loses_a_lock().await;
     server.restart_with_its_data(&[]).await;
     server.set("later", "1").await;
 
@@ -123,11 +132,10 @@ async fn steps_for_a_running_server_give_no_second_holder() {
     assert_eq!(rival.diagnose().await.findings(), []);
 }
 
-/// The operator has changed the setting without a rewrite. The rival cannot see that the next start cuts the file.
+/// The rival cannot see that the next start cuts the file, so only the wait protects the holder.
 #[tokio::test]
 async fn steps_for_a_stopped_server_give_no_second_holder() {
-    let mut server = server_with_a_torn_file().await;
-    let (_client, holder) = paused_holder(&server).await;
+    let (mut server, (_client, holder)) = crash_that_loses_a_lock().await;
     server.fail_to_restart(&NEVER_CUTS).await;
 
     tokio::time::sleep(SHORT_TTL + Duration::from_secs(5)).await;
