@@ -100,6 +100,9 @@ mod tenants;
 // Written for c9be952.
 mod billing;
 
+// Written for 2a1182e.
+mod payroll;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
