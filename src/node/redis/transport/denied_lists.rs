@@ -4,12 +4,13 @@
 //! must not use them again: each try is an entry in `ACL LOG`, and a refused last release leaves its key. But
 //! if the whole namespace was denied by mistake, waiters starve without the lists after the repair.
 //!
-//! So when a lock works without its list, a probe sends the same harmless command for both keys. The two
-//! arrive together, so the server checks them against the same ACL, even while an operator changes it.
+//! So when a lock works without its list, a probe calls an empty script with and without the list. The two
+//! calls arrive together, so the server checks them against the same ACL, even while an operator changes it.
 
 use redis::{Cmd, Value as Wire};
 use tokio::sync::oneshot;
 
+use crate::node::redis::scripts::ScriptCall;
 use crate::protocol::wire::{Key, Refusal};
 
 #[derive(Default)]
@@ -33,7 +34,7 @@ impl DeniedLists {
 
     pub(crate) fn insert(&mut self, namespace: &[u8], refusal: &Refusal) {
         if !self.contains(namespace) {
-            // A proxy that refuses two keys would accept the probe.
+            // The probe looks only for `NOPERM`, which a proxy that refuses two keys does not send.
             let denial = if *refusal == Refusal::Cluster { Denial::Final } else { Denial::Unexplained };
             self.0.push((namespace.into(), denial));
         }
@@ -41,7 +42,11 @@ impl DeniedLists {
 
     /// Call this when a command for `key` has succeeded without its wait list. Returns the questions of a
     /// probe, if one is due.
-    pub(crate) fn start_probe(&mut self, key: &Key) -> Option<[(Cmd, oneshot::Sender<Wire>); 2]> {
+    pub(crate) fn start_probe(
+        &mut self,
+        key: &Key,
+        call: ScriptCall,
+    ) -> Option<[(Cmd, oneshot::Sender<Wire>); 2]> {
         let (_, denial) = self.0.iter_mut().find(|(denied, _)| **denied == *key.namespace())?;
         if !matches!(denial, Denial::Unexplained) {
             return None;
@@ -49,9 +54,8 @@ impl DeniedLists {
         let (lock_reply, lock) = oneshot::channel();
         let (list_reply, list) = oneshot::channel();
         *denial = Denial::Probing { lock, list };
-        // This needs the permission to write, but changes nothing: a lock is a string, and no channel is empty.
-        let question = |key: &[u8]| redis::cmd("ZREM").arg(key).arg("").take();
-        Some([(question(key.as_bytes()), lock_reply), (question(&key.wait_list().concat()), list_reply)])
+        let (lock, list) = (key.as_bytes(), key.wait_list().concat());
+        Some([(empty_script(call, &[lock]), lock_reply), (empty_script(call, &[&list, lock]), list_reply)])
     }
 
     /// Evaluates each probe that has both replies.
@@ -66,7 +70,17 @@ impl DeniedLists {
     }
 }
 
-/// A server checks the ACL first, so any other error shows that the key is allowed.
+/// Needs the same permissions as the call of a release: one ACL selector must allow the command, and reading
+/// and writing of all keys. A plain command needs other ones, so its probe could repeat forever.
+fn empty_script(call: ScriptCall, keys: &[&[u8]]) -> Cmd {
+    let (command, script) = match call {
+        ScriptCall::Eval => ("EVAL", String::new()),
+        ScriptCall::EvalSha => ("EVALSHA", redis::Script::new("").get_hash().to_owned()),
+    };
+    redis::cmd(command).arg(script).arg(keys.len()).arg(keys).take()
+}
+
+/// A server checks the ACL first, so any other error, such as `NOSCRIPT`, shows that the keys are allowed.
 fn is_denied(reply: &Wire) -> bool {
     let Wire::ServerError(error) = reply else { return false };
     matches!(Refusal::from_code(error.code()), Refusal::NoPermission(_))

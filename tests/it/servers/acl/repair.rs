@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, PROMPT, SHORT_TTL, SHORT_WAIT, Server, over, promptly, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, SHORT_WAIT, Server, is_redis_6, over, promptly, until};
 use redlock_quorum::{AnyLock, NodeConfig, Redlock};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -15,6 +15,16 @@ use crate::common::{acquired, connected, in_the_end, ms, new_runtime, released, 
 
 const MISTAKE: &str = "ACL SETUSER locks resetkeys ~cache:*";
 const REPAIR: &str = "ACL SETUSER locks resetkeys ~redlock:* ~redlock#* ~shop:* ~shop#*";
+
+/// A user may call scripts in both ways, only with their text, or only by hash.
+const SCRIPT_RULES: [&str; 3] = ["", "-evalsha -script", "-eval -script"];
+
+/// Another client has loaded the scripts, as docs/servers.md asks for restricted users.
+async fn server_with_scripts() -> Cluster {
+    let cluster = Cluster::start(1).await;
+    cluster.redlock().await;
+    cluster
+}
 
 /// How often the server has denied keys whose names contain `part`.
 async fn denials(server: &Server, part: &str) -> u64 {
@@ -98,11 +108,10 @@ async fn repair_of_a_second_namespace_restores_the_fair_share() {
 
 /// The proxy delays the replies, so that each mistake hits only what the client has just sent: first the release with its wait
 /// list, and then the probe.
-#[tokio::test]
-async fn two_short_mistakes_cost_no_wait_list() {
-    let cluster = Cluster::start(1).await;
+async fn survives_two_short_mistakes(script_rules: &str) {
+    let cluster = server_with_scripts().await;
     let server = &cluster.servers[0];
-    server.type_in::<()>(REPAIR).await;
+    server.type_in::<()>(&format!("{REPAIR} {script_rules}")).await;
     let proxy = Proxy::before(server.port()).await;
     let node = NodeConfig::new(proxy.address()).username("locks").password("secret");
     // A reconnect would restore the lists, too.
@@ -125,6 +134,11 @@ async fn two_short_mistakes_cost_no_wait_list() {
     let _holder = acquired(cluster.redlock().await.namespace("shop").mutex("b")).await;
     let _waiter = tokio::spawn(in_the_end(redlock.mutex("b")));
     until("a wait list", async || server.type_in("EXISTS shop#wait:b").await).await;
+}
+
+#[tokio::test]
+async fn two_short_mistakes_cost_no_wait_list() {
+    join_all(SCRIPT_RULES.map(survives_two_short_mistakes)).await;
 }
 
 /// The user lacks the wait lists of `shop` on purpose. Nobody reads the reply to the last release.
@@ -152,4 +166,41 @@ async fn user_without_wait_lists_probes_once_and_leaves_no_key() {
     cluster.assert_nothing_left().await;
     // The first release, and the probe.
     assert_eq!(denials(&cluster.servers[0], "shop#wait").await, 2);
+}
+
+/// No script of the user may use the wait lists of `shop`. An operator adds the `later` rules after the connect.
+async fn assert_probes_once(rules: String, later: &'static str) {
+    let cluster = Arc::new(server_with_scripts().await);
+    cluster.servers[0].type_in::<()>(&format!("ACL SETUSER locks {rules}")).await;
+    let servers = cluster.clone();
+    let program = move || async move {
+        let mutex = servers.redlock().await.namespace("shop").mutex("a");
+        type_into(&servers.servers, &[&format!("ACL SETUSER locks {later}"), "ACL LOG RESET"]).await;
+        for _ in 0..20 {
+            released(acquired(mutex.clone()).await).await.expect("the lock was held");
+        }
+        drop(acquired(mutex).await);
+    };
+    spawn_blocking(move || new_runtime().block_on(program())).await.expect("no panic");
+    // The first release, and the probe.
+    assert_eq!(denials(&cluster.servers[0], "").await, 2, "{rules}, then {later:?}");
+    cluster.assert_nothing_left().await;
+}
+
+#[tokio::test]
+async fn probe_ends_if_scripts_and_commands_have_other_permissions() {
+    for scripts in SCRIPT_RULES {
+        assert_probes_once(format!("{scripts} ~shop:* ~shop#*"), "resetkeys ~shop:* -@sortedset").await;
+        // It has neither selectors nor write-only keys.
+        if is_redis_6() {
+            continue;
+        }
+        for keys in [
+            "~shop:* %W~shop#*".to_owned(),
+            format!("(~shop:* +@all {scripts}) (~shop#* +@all {scripts})"),
+            format!("(~shop:* +@all {scripts} -zrem)"),
+        ] {
+            assert_probes_once(format!("{scripts} {keys}"), "").await;
+        }
+    }
 }
