@@ -38,15 +38,30 @@ impl Launched {
         panic!("the launcher does not start")
     }
 
-    /// Runs the launcher. Returns its output if it succeeds.
-    fn run(&self, arguments: &[&str]) -> Option<String> {
-        let output = Command::new(launcher())
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(launcher());
+        command
             .args(arguments)
             .env("REDIS_CLUSTER_DIR", self.directory.path().join("state"))
             .env("REDIS_CLUSTER_PORT", self.port.to_string())
-            .env("REDLOCK_MAX_TTL_SECONDS", SHORT_TTL.as_secs().to_string())
-            .output()
-            .expect("bash");
+            .env("REDLOCK_MAX_TTL_SECONDS", SHORT_TTL.as_secs().to_string());
+        command
+    }
+
+    /// Cuts the append-only file of the first node just before a key.
+    fn tear_file_at(&self, key: &str) {
+        let folder = self.directory.path().join("state/node-1");
+        let files =
+            ["appendonlydir/appendonly.aof.1.incr.aof", "appendonly.aof"].map(|name| folder.join(name));
+        let file = files.iter().find(|file| file.exists()).expect("an append-only file");
+        let log = std::fs::read(file).expect("a readable file");
+        let in_key = log.windows(key.len()).position(|bytes| bytes == key.as_bytes()).expect("the key");
+        std::fs::write(file, &log[..in_key]).expect("a writable file");
+    }
+
+    /// Runs the launcher. Returns its output if it succeeds.
+    fn run(&self, arguments: &[&str]) -> Option<String> {
+        let output = self.command(arguments).output().expect("bash");
         println!("{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         output.status.success().then(|| String::from_utf8(output.stdout).expect("text"))
     }
@@ -122,12 +137,7 @@ async fn launched_server_with_a_torn_file_keeps_earlier_data() {
     paused.pause().await;
 
     launched.done(&["kill", "1"]);
-    let folder = launched.directory.path().join("state/node-1");
-    let files = ["appendonlydir/appendonly.aof.1.incr.aof", "appendonly.aof"].map(|name| folder.join(name));
-    let file = files.iter().find(|file| file.exists()).expect("an append-only file");
-    let log = std::fs::read(file).expect("a readable file");
-    let in_key = log.windows(11).position(|bytes| bytes == b"redlock:job").expect("the key");
-    std::fs::write(file, &log[..in_key]).expect("a writable file");
+    launched.tear_file_at("redlock:job");
     assert_eq!(launched.run(&["restart", "1"]).as_deref(), Some(""));
 
     let rival = promptly(short().connect()).await.expect("the server runs");
@@ -135,6 +145,33 @@ async fn launched_server_with_a_torn_file_keeps_earlier_data() {
     assert!(attempt.is_some() && !holder.is_valid());
     assert!(matches!(promptly(job(&rival)).await, Ok(Once::Skipped(_))));
     assert_eq!(rival.diagnose().await.findings(), []);
+}
+
+#[tokio::test]
+async fn launcher_says_why_it_cannot_repair_a_file() {
+    let (launched, node) = Launched::start("1");
+    let _guard = promptly(client(&[node]).await.mutex("job").acquire()).await.expect("free");
+    launched.done(&["kill", "1"]);
+    launched.tear_file_at("redlock:job");
+
+    let without_check = Directory::new();
+    for folder in std::env::split_paths(&std::env::var_os("PATH").expect("a PATH")) {
+        let Ok(programs) = std::fs::read_dir(folder) else { continue };
+        for program in programs.flatten() {
+            let link = without_check.path().join(program.file_name());
+            if !link.is_symlink() && !link.to_string_lossy().ends_with("-check-aof") {
+                std::os::unix::fs::symlink(program.path(), link).expect("a new link");
+            }
+        }
+    }
+    let output =
+        launched.command(&["restart", "1"]).env("PATH", without_check.path()).output().expect("bash");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(
+        said.contains("redis-check-aof is missing") && said.contains("#a-torn-append-only-file"),
+        "{said}"
+    );
 }
 
 #[tokio::test]
