@@ -134,9 +134,14 @@ async fn holder_with_broken_files_keeps_the_last_good_ones() {
         &|| std::fs::write(secret.path("tls.key"), &other.key[..100]),
         &|| std::fs::write(secret.path("ca.crt"), ""),
         &|| std::fs::remove_file(secret.path("tls.crt")),
-        &|| std::process::Command::new("mkfifo").arg(secret.path("tls.crt")).status().map(drop),
+        &|| {
+            std::fs::remove_file(secret.path("tls.crt"))?;
+            std::process::Command::new("mkfifo").arg(secret.path("tls.crt")).status().map(drop)
+        },
     ];
     for fault in faults {
+        // Otherwise, an earlier fault would hide this one.
+        secret.renew(&authority.pem(), &authority.sign(&["client"]));
         fault().expect("a writable folder");
         reconfigure(&server, &authority.pem(), &authority.sign(&HERE)).await;
         assert_reconnects(&redlock, &guard).await;
