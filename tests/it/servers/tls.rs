@@ -1,5 +1,7 @@
 //! TLS connections to real servers, with new certificates for each test.
 
+#[cfg(feature = "cli")]
+mod failures;
 mod renewal;
 
 use std::path::Path;
@@ -47,8 +49,13 @@ impl Authority {
     }
 
     fn sign(&self, names: &[&str]) -> Identity {
+        self.sign_with(names, |_| {})
+    }
+
+    fn sign_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Identity {
         let key = KeyPair::generate().expect("a key");
-        let params = CertificateParams::new(owned(names)).expect("names");
+        let mut params = CertificateParams::new(owned(names)).expect("names");
+        change(&mut params);
         let certificate = params.signed_by(&key, &self.0).expect("signed");
         Identity { certificate: certificate.pem(), key: key.serialize_pem() }
     }

@@ -135,6 +135,8 @@ async fn exchange(connection: &mut Connection) -> Result<(), HandshakeError> {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
             HandshakeError::Closed(error.to_string())
         }
+        // Only rustls gives this. With TLS 1.3, a server refuses a client certificate after the handshake.
+        ErrorKind::InvalidData => HandshakeError::Because(format!("TLS: {error}")),
         _ => error.into(),
     })
 }

@@ -1,0 +1,71 @@
+//! Each failure of TLS leads to its row in the manual.
+
+use harness::process::command_without_settings;
+use harness::{Server, over, promptly, until};
+use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
+use redlock_quorum::NodeConfig;
+
+use super::{ASKING, Authority, HERE, Identity, master_and_sentinel, server_as, write};
+use crate::repository::tidy::read;
+
+const TABLE: &str = "docs/servers.md#tls-errors";
+
+/// Returns all that the command prints when it fails.
+async fn failure(server: &Server, trusted: &Authority, client: &Identity, line: &str) -> String {
+    let file = |name, text: &str| write(server.directory(), name, text);
+    let settings = format!(
+        "[[nodes]]\naddress = 'rediss://{}'\nca_certificate = '{}'\nclient_certificate = '{}'\nclient_key = '{}'",
+        server.address(),
+        file("trusted.pem", &trusted.pem()),
+        file("client.pem", &client.certificate),
+        file("client.key", &client.key),
+    );
+    let mut command = tokio::process::Command::from(command_without_settings(env!("CARGO_BIN_EXE_redlock")));
+    command.args(["--config", &file("redlock.toml", &settings)]).args(line.split(' '));
+    let output = promptly(command.output()).await.expect("started");
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8")
+}
+
+#[tokio::test]
+async fn refused_certificate_leads_to_the_table() {
+    let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+    let mut server = server_as(&ours.sign(&HERE), &ours.pem(), &ASKING).await;
+    let for_servers = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let mistakes = [
+        ("UnknownIssuer", &theirs, ours.sign(&HERE)),
+        ("UnknownCA", &ours, theirs.sign(&HERE)),
+        ("CertificateExpired", &ours, ours.sign_with(&HERE, |it| it.not_after = date_time_ymd(2000, 1, 1))),
+        ("BadCertificate", &ours, ours.sign_with(&HERE, |it| it.not_before = date_time_ymd(3000, 1, 1))),
+        ("UnsupportedCertificate", &ours, ours.sign_with(&HERE, |it| it.extended_key_usages = for_servers)),
+    ];
+    // With TLS 1.3, the server refuses a certificate only after the client has finished its handshake.
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        server.type_in::<()>(&format!("CONFIG SET tls-protocols {version}")).await;
+        for (error, trusted, client) in &mistakes {
+            for line in ["status", "run job --nonblock -- true"] {
+                let said = failure(&server, trusted, client, line).await;
+                assert!(said.contains(error) && said.contains(TABLE), "{version}, {line}: {said}");
+                assert!(!said.contains("the login"), "{version}, {line}: {said}");
+            }
+            assert!(read("docs/servers.md").contains(&format!("{error}` |")), "{error}");
+        }
+    }
+    server.kill();
+    for line in ["status", "run job --nonblock -- true"] {
+        let said = failure(&server, &ours, &ours.sign(&HERE), line).await;
+        assert!(!said.contains(TABLE), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn lock_with_an_untrusted_sentinel_leads_to_the_table() {
+    let (_master, _sentinel, address) = master_and_sentinel(&Authority::new("ours")).await;
+    let node = NodeConfig::new(address).ca_certificate(Authority::new("theirs").pem());
+    let redlock = over([node]).connect_lazy().expect("valid settings");
+    until("the cause and the table", async || {
+        let error = redlock.mutex("job").try_acquire().await.expect_err("no master").to_string();
+        error.contains("UnknownIssuer") && error.contains(TABLE)
+    })
+    .await;
+}
