@@ -15,14 +15,12 @@ pub(crate) enum Facts {
         reason: String,
         /// The server was reached, but it can never vote. For example, it is a replica. Contains the advice.
         can_never_vote: Option<&'static str>,
-        /// Which master each listed Sentinel names, if they belong to separate groups.
-        separate_groups: Option<String>,
+        sentinels: SentinelFacts,
     },
     /// Connected.
     Up {
         peer: Peer,
-        /// Which master each listed Sentinel names, if they belong to separate groups.
-        separate_groups: Option<String>,
+        sentinels: SentinelFacts,
         /// Why the server refuses a command that each lock needs. `None` if it accepts all of them.
         refusal: Option<Refusal>,
         /// What the server reports about itself, or why it reports nothing.
@@ -31,10 +29,28 @@ pub(crate) enum Facts {
 }
 
 impl Facts {
-    pub(crate) fn separate_groups(&self) -> Option<&str> {
-        let (Facts::Down { separate_groups, .. } | Facts::Up { separate_groups, .. }) = self;
-        separate_groups.as_deref()
+    pub(crate) fn sentinels(&self) -> &SentinelFacts {
+        let (Facts::Down { sentinels, .. } | Facts::Up { sentinels, .. }) = self;
+        sentinels
     }
+}
+
+/// What the Sentinels in the address of a node last reported. Empty for a node without Sentinels.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SentinelFacts {
+    /// Which master each of them names, if they belong to separate groups.
+    pub separate_groups: Option<String>,
+    /// A message for each id that several of them have.
+    pub shared_ids: Vec<String>,
+    pub opinions: Vec<SentinelOpinion>,
+}
+
+/// What one Sentinel says about its master. Both strings are addresses.
+#[derive(Clone, Debug)]
+pub(crate) struct SentinelOpinion {
+    pub sentinel: String,
+    pub master: String,
+    pub is_master_down: bool,
 }
 
 /// What the client has concluded about the server when it connected.

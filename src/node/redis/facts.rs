@@ -44,7 +44,7 @@ pub(super) async fn of_unconnected(node: &NodeContext, state: &ConnectionState) 
     Facts::Down {
         can_never_vote: state.is_unfit().then_some(advice),
         reason: state.reason().unwrap_or_default(),
-        separate_groups: discovery::separate_groups(&node.target, node.timeouts.node).await,
+        sentinels: discovery::sentinel_facts(&node.target, node.timeouts.node).await,
     }
 }
 
@@ -65,8 +65,8 @@ pub(super) async fn of_peer(
     let (info, config) = (ask(redis::cmd("INFO")), ask(info::persistence()));
     let tests = try_join_all(lock_tests(unused).map(ask));
     let replies = async { Ok((info.await?, config.await?, tests.await?)) };
-    let (replies, separate_groups) =
-        join(timeout(patience, replies), discovery::separate_groups(target, node.timeouts.node)).await;
+    let (replies, sentinels) =
+        join(timeout(patience, replies), discovery::sentinel_facts(target, node.timeouts.node)).await;
     let (info, refusal) = match replies {
         Err(_) => (Err(Unknown::Timeout), None),
         Ok(Err(oneshot::error::RecvError { .. })) => (Err(Unknown::ConnectionLost), None),
@@ -75,7 +75,7 @@ pub(super) async fn of_peer(
             (server_info(&info, &config, target), refusal)
         }
     };
-    Facts::Up { peer, separate_groups, refusal, info }
+    Facts::Up { peer, sentinels, refusal, info }
 }
 
 fn server_info(reply: &Wire, config: &Wire, target: &Target) -> Result<Box<ServerInfo>, Unknown> {

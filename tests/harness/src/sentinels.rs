@@ -180,7 +180,8 @@ impl Sentinel {
         Sentinel::start_with(&settings, more).await
     }
 
-    async fn start_with(settings: &[String], more: impl Fn(&Path, u16) -> Vec<String>) -> Self {
+    /// Like `start`, with these lines in its configuration file.
+    pub async fn start_with(settings: &[String], more: impl Fn(&Path, u16) -> Vec<String>) -> Self {
         // Another process may take the port first.
         for _ in 0..20 {
             let mut sentinel = Sentinel::spawn(settings, &more);

@@ -1,5 +1,7 @@
 //! A master and its replica as one node. Real Sentinels replace the master while a lock is held.
 
+mod mistakes;
+
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 

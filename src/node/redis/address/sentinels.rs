@@ -1,9 +1,12 @@
-//! The Sentinels in the address of a node: how many they are, and whether they are one group.
+//! The Sentinels in the address of a node: how many they are, whether they are one group, and what they report.
 //!
 //! Sentinels find each other through their master. Those that start with another master form a separate
 //! group, which reports only its own size. So the address is the only evidence that more Sentinels exist.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use crate::node::facts::{SentinelFacts, SentinelOpinion};
+use crate::protocol::text::printable;
 
 /// The latest state of each listed address.
 #[derive(Clone, Default)]
@@ -22,6 +25,7 @@ enum State {
 pub(crate) struct SentinelView {
     pub(crate) id: String,
     pub(crate) master: String,
+    pub(crate) is_master_down: bool,
     /// The ids of the other Sentinels that it knows. Empty if the user may not ask.
     pub(crate) peers: Vec<String>,
 }
@@ -57,8 +61,38 @@ impl ListedSentinels {
         self.0.len() - self.views().count() + ids.len()
     }
 
+    pub(crate) fn facts(&self) -> SentinelFacts {
+        let opinions = self.views().map(|(address, view)| SentinelOpinion {
+            sentinel: address.clone(),
+            master: view.master.clone(),
+            is_master_down: view.is_master_down,
+        });
+        SentinelFacts {
+            separate_groups: self.separate_groups(),
+            shared_ids: self.shared_ids(),
+            opinions: opinions.collect(),
+        }
+    }
+
+    /// Returns a message for each id that several addresses report.
+    pub(crate) fn shared_ids(&self) -> Vec<String> {
+        let mut by_id = BTreeMap::<&str, Vec<&str>>::new();
+        for (address, view) in self.views() {
+            by_id.entry(&view.id).or_default().push(address);
+        }
+        by_id.retain(|_, addresses| addresses.len() > 1);
+        let messages = by_id.iter().map(|(id, addresses)| {
+            let addresses = addresses.join(", ");
+            format!(
+                "the Sentinels {addresses} have the same id (myid {}), so they count as one",
+                printable(id)
+            )
+        });
+        messages.collect()
+    }
+
     /// If the Sentinels belong to separate groups, returns which master each of them names.
-    pub(crate) fn separate_groups(&self) -> Option<String> {
+    fn separate_groups(&self) -> Option<String> {
         if self.views().all(|(_, one)| self.views().all(|(_, other)| one.is_in_group_of(other))) {
             return None;
         }
@@ -81,7 +115,7 @@ mod tests {
     /// Each character of `peers` is an id.
     fn view(id: &str, master: &str, peers: &str) -> SentinelView {
         let peers = peers.chars().map(String::from).collect();
-        SentinelView { id: id.to_owned(), master: master.to_owned(), peers }
+        SentinelView { id: id.to_owned(), master: master.to_owned(), is_master_down: false, peers }
     }
 
     #[test]

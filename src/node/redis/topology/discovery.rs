@@ -36,6 +36,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::directory::{CONFIRMED_FOR, Group, SETTLED};
 use super::votes::{self, Disagreement};
+use crate::node::facts::SentinelFacts;
 use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
 use crate::node::redis::address::sentinels::ListedSentinels;
 use crate::node::redis::address::target::{Directory, Target};
@@ -193,12 +194,14 @@ async fn link_to_master(
     Ok(Ok(Established { link, master: Some(master), unfit }))
 }
 
-/// If the listed Sentinels of a node belong to separate groups, returns which master each of them names.
-pub(crate) async fn separate_groups(node: &Target, patience: Duration) -> Option<String> {
-    let Lookup::Name(master) = &node.directory()?.lookup else { return None };
+/// Returns what the listed Sentinels of a node last reported, without asking them again.
+pub(crate) async fn sentinel_facts(node: &Target, patience: Duration) -> SentinelFacts {
+    let Some(Directory { lookup: Lookup::Name(master), .. }) = node.directory() else {
+        return SentinelFacts::default();
+    };
     // A client connects as soon as a majority agrees, so the other answers may still be missing.
     let _ = timeout(patience, master.reported.subscribe().wait_for(ListedSentinels::are_heard)).await;
-    master.reported.borrow().separate_groups()
+    master.reported.borrow().facts()
 }
 
 /// Returns when a master of a cluster was promoted, or `None` if it was always a master or has no `run_id`.

@@ -87,6 +87,8 @@ struct Answer {
     asked_at: Instant,
     id: String,
     master: Address,
+    /// This Sentinel considers the master down. Only for diagnostics.
+    is_master_down: bool,
     /// Whether the answer counts as a confirmation. In a cluster, only those of other masters do.
     can_confirm: bool,
     /// For how long this Sentinel has named this master. Zero during a failover. In a cluster, the master
@@ -105,7 +107,12 @@ struct Answer {
 impl Answer {
     fn view(&self) -> SentinelView {
         let peers = self.others.iter().flatten().map(|(id, _)| id.clone()).collect();
-        SentinelView { id: self.id.clone(), master: self.master.to_string(), peers }
+        SentinelView {
+            id: self.id.clone(),
+            master: self.master.to_string(),
+            is_master_down: self.is_master_down,
+            peers,
+        }
     }
 }
 
@@ -299,6 +306,7 @@ impl Group {
             reasons.push(format!("{kind} {address}: {master} is the master{doubt}"));
         }
         reasons.sort_unstable();
+        reasons.extend(self.listed.shared_ids());
         let reasons = reasons.join(", ");
         match self.size().max(self.last_size) {
             1 => reasons,
@@ -405,6 +413,7 @@ async fn ask_member(
         can_confirm: masters.len() == 1
             || asked != master.address && masters.iter().any(|master| master.address == asked),
         master: master.address.clone(),
+        is_master_down: false,
         age: SETTLED,
         doubt: "",
         epoch: 0,
@@ -453,7 +462,7 @@ fn refused_discovery(error: &ServerError) -> HandshakeError {
 /// |---|---|
 /// | `MYID` | Stays the same after a restart, if the Sentinel keeps its configuration file. |
 /// | `ip`, `port` | The leader of a failover changes them at the end, the others when they hear of the new master. Can be a host name. |
-/// | `flags` | `failover_in_progress` until the leader has told all replicas, so for up to `failover-timeout`. Then `ip` is the former master. |
+/// | `flags` | `failover_in_progress` until the leader has told all replicas, so for up to `failover-timeout`. Then `ip` is the former master. `s_down` after `down-after-milliseconds` without a valid reply to `PING`, which `NOAUTH` is not. |
 /// | `role-reported-time` | Milliseconds since `ip` and `port` changed, since the start of the Sentinel, since `SENTINEL RESET`, or since the server reported another role. Uses the wall clock, so it is negative if the clock was set back. |
 /// | `config-epoch` | The number of the last failover, or 0. Stays the same after a restart, like `MYID`. |
 /// | `num-other-sentinels` | Includes dead ones until `SENTINEL RESET`. 0 after a start without a saved configuration, until the others send a message: every 2 s. |
@@ -479,12 +488,14 @@ async fn ask_sentinel(
         return Err(error);
     }
     let told = |name| field(&replies[1], name).ok_or(MALFORMED);
-    let (age, doubt) = age_of_master(&told("flags")?, told("role-reported-time")?.parse()?);
+    let flags = told("flags")?;
+    let (age, doubt) = age_of_master(&flags, told("role-reported-time")?.parse()?);
     let others: usize = told("num-other-sentinels")?.parse()?;
     Ok(Answer {
         asked_at,
         id: redis::from_redis_value_ref(&replies[0])?,
         master: Address { host: told("ip")?, port: told("port")?.parse()? },
+        is_master_down: flags.contains("s_down"),
         can_confirm: true,
         age,
         doubt,
