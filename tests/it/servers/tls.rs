@@ -2,6 +2,8 @@
 
 #[cfg(feature = "cli")]
 mod failures;
+#[cfg(feature = "serde")]
+mod files;
 mod renewal;
 
 use std::path::Path;

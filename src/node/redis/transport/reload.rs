@@ -57,7 +57,7 @@ impl Reloader {
 
     /// Picks up renewed files, if there are any. Leaves most of the `connect_timeout` to the connection.
     pub(super) async fn reload(self: &Arc<Self>, connect_timeout: Duration) {
-        if !self.state.borrow().in_use.has_files() {
+        if !self.state.borrow().in_use.reloads() {
             return;
         }
         let since = self.start_read();
@@ -66,7 +66,9 @@ impl Reloader {
         let finished = state.wait_for(|state| state.reading_since != Some(since));
         let is_slow = timeout_at(deadline, finished).await.is_err();
         if is_slow && since.elapsed() > MAX_READ {
-            self.report(Some(format!("reading it takes more than {MAX_READ:?}")));
+            let files: Vec<_> =
+                self.state.borrow().in_use.reloaded_files().map(ToString::to_string).collect();
+            self.report(Some(format!("reading {} takes more than {MAX_READ:?}", files.join(" or "))));
         }
     }
 
