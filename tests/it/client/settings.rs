@@ -169,6 +169,9 @@ fn invalid_file_names_the_setting() {
         (r#"{"tll": "10s"}"#, r#"unknown setting "tll""#),
         (r#"{"renewal": "sometimes"}"#, r#"renewal is "sometimes", but must be while_held or never"#),
         (r#"{"nodes": [{"address": "a", "pasword": "secret"}]}"#, "unknown setting \"pasword\""),
+        #[cfg(not(feature = "tls-no-provider"))]
+        (r#"{"nodes": [{"address": "a", "client_key": "a"}]}"#, "client_key needs the feature `tls`"),
+        #[cfg(feature = "tls-no-provider")]
         (r#"{"nodes": [{"address": "a", "ca_certificate": "/no/file"}]}"#, r#"ca_certificate "/no/file""#),
         #[cfg(feature = "tls")]
         (
@@ -176,6 +179,13 @@ fn invalid_file_names_the_setting() {
             "is true, but needs a regular file",
         ),
         (r#"{"namespace": "a", "ttl": "9s", "namespace": "b"}"#, "namespace must be set only once"),
+        (
+            r#"{"nodes": [{"address": "a", "restart_protection": "strict"}]}"#,
+            "restart_protection is a setting of the client, not of a node",
+        ),
+        (r#"{"nodes": "a", "password": "secret"}"#, "password is a setting of a node, not of the client"),
+        #[cfg(feature = "tls-no-provider")]
+        (r#"{"nodes": "a", "reload_certificates": true}"#, "reload_certificates is a setting of a node"),
         (r#"{"nodes": "a", "nodes": "b"}"#, "nodes must be set only once"),
         (r#"{"nodes": [{"address": "a", "database": 1, "database": 2}]}"#, "database must be set only once"),
         (r#"{"namespace": "billing "}"#, r#"namespace is "billing ", but must be without whitespace"#),
