@@ -3,6 +3,7 @@
 use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
 use redlock_quorum::internal::{parse_slot_lock, printable, slot_number};
 use redlock_quorum::{InspectError, Inspection, JobStatus, OnceJob, Redlock};
@@ -23,8 +24,11 @@ pub(crate) fn period_number(period: Duration) -> u128 {
         return slot_number(since_1970, period);
     }
     static ZONE_CHECK: Once = Once::new();
-    ZONE_CHECK.call_once(warn_of_unknown_zone);
-    let now = jiff::ZonedDateTime::now();
+    let now = ZonedDateTime::now();
+    ZONE_CHECK.call_once(|| {
+        warn_of_unknown_zone();
+        warn_of_ignored_file(&now);
+    });
     let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
     // Local periods have whole seconds. This is part of the data format.
     let period = Duration::from_secs(period.as_secs());
@@ -42,6 +46,31 @@ fn warn_of_unknown_zone() {
             printable(&zone)
         ));
     }
+}
+
+/// If the file is a link, jiff takes the zone from the name of its target, and reads no file for `UTC`. So it
+/// misses a zone that is mounted over that target. Using the file would shift the slots of existing jobs.
+fn warn_of_ignored_file(now: &ZonedDateTime) {
+    let Some(path) = zone_file() else { return };
+    let Ok(bytes) = std::fs::read(&path) else { return };
+    let Ok(zone) = TimeZone::tzif(&path, &bytes) else { return };
+    let offset = zone.to_offset(now.timestamp());
+    if offset != now.offset() {
+        warn(format_args!(
+            "{} has the offset {offset}, but its path leads to the name of another time zone, so --every counts \
+             in UTC{}. A machine with that offset can run the job a second time: set TZ to the name of your \
+             zone, such as Europe/London",
+            printable(&path),
+            now.offset()
+        ));
+    }
+}
+
+/// Returns the file with the local time zone. `None` if `TZ` has a name or a rule instead.
+fn zone_file() -> Option<String> {
+    let Some(zone) = std::env::var_os("TZ") else { return Some("/etc/localtime".to_owned()) };
+    let path = zone.to_str()?.trim_start_matches(':');
+    path.starts_with('/').then(|| path.to_owned())
 }
 
 /// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`.

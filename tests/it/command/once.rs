@@ -1,10 +1,12 @@
 //! `redlock once`: periods, slots and overlap.
 
 use std::io::Read;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use harness::clock::Clock;
+use harness::process::Directory;
 use harness::size::sized;
 use harness::{Cluster, promptly};
 use tokio::io::AsyncBufReadExt;
@@ -43,6 +45,69 @@ async fn unknown_time_zone_warns_if_the_slot_depends_on_it() {
         assert!(output.status.success(), "{output:?}");
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(said.matches(&format!("TZ is {zone}")).count(), warnings, "{arguments}: {said}");
+    }
+}
+
+/// Creates `localtime` in a folder, as a link to `zoneinfo/UTC`. That file has a zone that is `hours` ahead of UTC.
+fn link_to_utc(folder: &Path, hours: i32) -> PathBuf {
+    // TZif, version 1: no transition, one offset, and a name of four bytes.
+    let counts = [0, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
+    let zone = [&b"TZif"[..], &[0; 16], &counts, &(hours * 3_600).to_be_bytes(), b"\0\0AAA\0"].concat();
+    std::fs::create_dir(folder.join("zoneinfo")).expect("a new folder");
+    std::fs::write(folder.join("zoneinfo/UTC"), zone).expect("a new file");
+    std::os::unix::fs::symlink("zoneinfo/UTC", folder.join("localtime")).expect("a new link");
+    folder.join("localtime")
+}
+
+/// Runs a daily job. Returns the name of its lock if it has run, and the messages.
+async fn daily_job(mut command: Command) -> (String, String) {
+    command.args(["once", "job", "--every", "1d", "--", "printenv", "REDLOCK_NAME"]);
+    let output = on_thread(move || command.output()).await.expect("started");
+    assert!(output.status.success(), "{output:?}");
+    let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
+    (text(output.stdout), text(output.stderr))
+}
+
+#[tokio::test]
+async fn zone_file_with_another_offset_warns_and_shifts_no_slot() {
+    let (cluster, clock) = (Cluster::start(1).await, Clock::stopped().expect("a clock"));
+    // At noon in UTC, a zone that is 14 hours ahead has the next date.
+    clock.show(Duration::from_secs(20_000 * 86_400 + 43_200));
+    for (hours, prefix, runs) in [(0, ":", true), (14, ":", false), (14, "", false)] {
+        let folder = Directory::new();
+        let link = link_to_utc(folder.path(), hours);
+        let mut command = redlock(&cluster);
+        command.envs(clock.surroundings().variables).env("TZDIR", folder.path().join("zoneinfo"));
+        command.env("TZ", format!("{prefix}{}", link.display()));
+        let (lock, said) = daily_job(command).await;
+        assert_eq!(!lock.is_empty(), runs, "{hours}: {lock}");
+        assert_eq!(said.contains("--every counts in UTC"), hours != 0, "{said}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs mount namespaces"]
+async fn mounted_time_zone_warns_unless_tz_names_a_zone() {
+    let cluster = Cluster::start(1).await;
+    for (hours, zone, warns) in [
+        (Some(14), None, true),
+        (Some(14), Some("AAA-14"), false),
+        (Some(14), Some("UTC"), false),
+        (Some(14), Some(""), false),
+        (Some(0), None, false),
+        (None, None, false),
+    ] {
+        let etc = Directory::new();
+        if let Some(hours) = hours {
+            link_to_utc(etc.path(), hours);
+        }
+        let (mut container, command) = (Command::new("unshare"), redlock(&cluster));
+        container.args(["--map-root-user", "--mount", "sh", "-c", r#"mount --bind "$0" /etc && exec "$@""#]);
+        container.arg(etc.path()).arg(command.get_program()).args(command.get_args());
+        container.env("TZDIR", "/etc/zoneinfo").env_remove("TZ").envs(zone.map(|zone| ("TZ", zone)));
+        let (_, said) = daily_job(container).await;
+        assert_eq!(said.contains("--every counts in"), warns, "{hours:?} {zone:?}: {said}");
+        assert_eq!(said.contains("/etc/localtime has the offset +14"), warns, "{said}");
     }
 }
 
