@@ -15,40 +15,8 @@ use crate::values::{escaped_name, permits};
     name = "redlock",
     version,
     about = "Runs a program while it holds a lock on Redis servers",
-    after_help = format!("\
-Examples:
-  # the same line in the crontab of every machine; one machine sends the report
-  # --max-time ends a hung run: set it far above the longest normal one
-  # put pipes, > and && into the script: in this line, they would also run on machines that skip the job
-  0 * * * *  /usr/local/bin/redlock once report --every 1h --no-overlap --max-time 15m --wait -- /srv/report.sh
-
-  # a migration in the start script of every replica; one runs it at a time, and the database records its version
-  redlock run migrate -- ./manage.py migrate
-
-  # one worker runs, the others wait until it ends
-  redlock run worker --forward-to program -- celery -A shop worker
-
-  # three exports run at the same time, on all machines together
-  redlock run exports --at-most 3 -- ./export
-
-  # reports run at the same time, but never during an import
-  redlock run catalog --read -- ./report
-  redlock run catalog --write -- ./import
-
-  # who runs the report, and has it run?
-  redlock status report --every 1h
-
-  # find a stuck lock, and delete it after you have stopped its holder
-  redlock list
-  redlock release invoices/42
-
-{KINDS}
-
-Write your Redis server to /etc/redlock.toml, on every machine the same:
-
-  nodes = [\"redis://:password@10.0.0.1\"]
-
-In production, add restart_protection = \"strict\", and read docs/production.md.")
+    max_term_width = 80,
+    help_template = help_with(&[EXAMPLES, KINDS, FIRST_SETTINGS])
 )]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -60,13 +28,13 @@ pub(crate) struct Options {
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// Run a program while it holds the lock. Waits until the lock is free
-    #[command(after_help = format!("{KINDS}\n\n{EXIT_CODES}"))]
+    #[command(help_template = help_with(&[KINDS, EXIT_CODES]))]
     Run(RunOptions),
     /// Run a scheduled program on one of several machines
-    #[command(after_help = format!("{KINDS}\n\n{EXIT_CODES}"))]
+    #[command(help_template = help_with(&[KINDS, EXIT_CODES]), override_usage = ONCE_USAGE)]
     Once(OnceOptions),
     /// Show which locks are held, and by whom
-    #[command(after_help = LIST_HELP)]
+    #[command(help_template = help_with(&[LIST_HELP]))]
     List {
         /// Show only names that begin with this string. It is not a pattern, and does not include the
         /// namespace
@@ -126,41 +94,102 @@ pub(crate) enum Verb {
     },
 }
 
+/// Returns the usual help, followed by these sections. clap does not wrap them, unlike `after_help`, where it
+/// would break the commands. So keep their prose within 80 columns.
+fn help_with(sections: &[&str]) -> String {
+    const USUAL: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}";
+    format!("{USUAL}\n\n{}", sections.join("\n\n"))
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  # the same line in the crontab of every machine; one machine sends the report
+  # --max-time ends a hung run: set it far above the longest normal one
+  # put pipes, > and && into the script: in this line, they would also run on
+  # machines that skip the job
+  0 * * * *  /usr/local/bin/redlock once report --every 1h --no-overlap --max-time 15m --wait -- /srv/report.sh
+
+  # a migration in the start script of every replica; one runs it at a time, and
+  # the database records its version
+  redlock run migrate -- ./manage.py migrate
+
+  # one worker runs, the others wait until it ends
+  redlock run worker --forward-to program -- celery -A shop worker
+
+  # three exports run at the same time, on all machines together
+  redlock run exports --at-most 3 -- ./export
+
+  # reports run at the same time, but never during an import
+  redlock run catalog --read -- ./report
+  redlock run catalog --write -- ./import
+
+  # who runs the report, and has it run?
+  redlock status report --every 1h
+
+  # find a stuck lock, and delete it after you have stopped its holder
+  redlock list
+  redlock release invoices/42";
+
+const FIRST_SETTINGS: &str = "\
+Write your Redis server to /etc/redlock.toml, on every machine the same:
+
+  nodes = [\"redis://:password@10.0.0.1\"]
+
+In production, add restart_protection = \"strict\", and read docs/production.md.";
+
+/// clap's own line exceeds 80 columns.
+const ONCE_USAGE: &str = "\
+redlock once [OPTIONS] --every <TIME> <NAME> -- <PROGRAM>...
+       redlock once [OPTIONS] --slot <TEXT> <NAME> -- <PROGRAM>...";
+
 const KINDS: &str = "\
-'run x', 'run x --at-most 1' and 'once x' are different locks, and do not exclude each other.
-Their names are x, semaphore:x:1 and once:x:SLOT.";
+'run x', 'run x --at-most 1' and 'once x' are different locks, and do not
+exclude each other. Their names are x, semaphore:x:1 and once:x:SLOT.";
 
 const EXIT_CODES: &str = "\
 Exit codes:
   the code of the program, or 128 + n if signal n ended it
   75   not run: another client holds the lock
-  124  the lock was lost, --max-time was over, or the program could not get the terminal
-  125  not run: too few servers answered, accepted the login or can vote, or a setting is invalid
+  124  the lock was lost, --max-time was over, or the program could not get the
+       terminal
+  125  not run: too few servers answered, accepted the login or can vote, or a
+       setting is invalid
   126  the program cannot be executed
   127  the program was not found
 'once' exits with 0 if another machine runs the program or has run it.
-It records the job as done if the program exits with 0, even after Ctrl-C or a forwarded TERM or INT.
-To stop early without a record, exit with another code.
+It records the job as done if the program exits with 0, even after Ctrl-C or a
+forwarded TERM or INT. To stop early without a record, exit with another code.
 
 The program:
-  gets the name of the lock in REDLOCK_NAME, and the text of --slot in REDLOCK_SLOT
+  gets the name of the lock in REDLOCK_NAME, and the text of --slot in
+    REDLOCK_SLOT
   gets the signals TERM, INT, HUP, QUIT, USR1 and USR2 that this command gets
-  gets TERM if the lock cannot be renewed, and has up to a quarter of the ttl to end
+  gets TERM if the lock cannot be renewed, and has up to a quarter of the ttl
+    to end
   can read from the terminal, unless this command runs in the background
-If it is stopped, its processes end before the lock does, unless the lock was deleted or the machine is
-paused. Daemons continue, as does work behind ssh, docker, su or sudo. So do other process groups that
-this command cannot find, as after a change of the process title or the user: see docs/signals.md.
-If it ends by itself, the rest of its process group is killed after 2s, or a shorter --grace.
-If it fails, its steps under 'timeout' also get TERM, and are killed after the same time.
+If it is stopped, its processes end before the lock does, unless the lock was
+deleted or the machine is paused. Daemons continue, as does work behind ssh,
+docker, su or sudo. So do other process groups that this command cannot find, as
+after a change of the process title or the user: see docs/signals.md.
+If it ends by itself, the rest of its process group is killed after 2s, or a
+shorter --grace. If it fails, its steps under 'timeout' also get TERM, and are
+killed after the same time.
 It can be another 'redlock run' or 'redlock once', if REDLOCK_PIDS is passed on.";
 
 const ESCAPED_HELP: &str =
     r"Instead of NAME: the name with \xNN for any byte. 'redlock list' shows this option for some names";
 
 const LIST_HELP: &str = "\
-'redlock status NAME' shows the details of a lock, and 'redlock release NAME' deletes it.
-rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A release of NAME deletes both.
-A writer that waits keeps readers out even after a release of rwlock:NAME: stop its process instead.
-A lock with 'no majority seen' can still be held: its other keys may be on a server that is down.
-The list is not a snapshot. It can miss a lock that begins or ends meanwhile.
-The Redis user needs the ACL permission +scan. Exits with 125 if too few servers answer.";
+'redlock status NAME' shows the details of a lock, and 'redlock release NAME'
+deletes it.
+
+rwlock:NAME is the reader or writer whose turn it is for the lock NAME. A
+release of NAME deletes both. A writer that waits keeps readers out even after a
+release of rwlock:NAME: stop its process instead.
+
+A lock with 'no majority seen' can still be held: its other keys may be on a
+server that is down. The list is not a snapshot. It can miss a lock that begins
+or ends meanwhile.
+
+The Redis user needs the ACL permission +scan. Exits with 125 if too few servers
+answer.";
