@@ -2,9 +2,10 @@
 
 use crate::node::facts::SentinelFacts;
 
-pub(super) const SHARED_ID_ADVICE: &str = "if these addresses lead to one Sentinel, list only one of them. If \
-    sentinel.conf was copied, a failover may lack votes: stop one copy at a time, remove the line `sentinel myid` \
-    from its file, and start it again";
+/// A copy that keeps `known-sentinel` can count itself twice, so that clients need a larger majority.
+pub(super) const SHARED_ID_ADVICE: &str = "if these addresses lead to one Sentinel, list only one of them. \
+    If sentinel.conf was copied, a failover may lack votes: stop one copy at a time, remove the lines \
+    `sentinel myid` and `sentinel known-sentinel` from its file, and start it again";
 
 const OTHER_ADDRESS_ADVICE: &str = "this is normal during a failover. If it lasts, clients cannot count this \
     Sentinel towards a majority: stop it, write the majority's address in its line `sentinel monitor`, and start \

@@ -1,4 +1,4 @@
-//! The Sentinels in the address of a node: how many they are, whether they are one group, and what they report.
+//! The Sentinels in the address of a node: how many they are, and what they report.
 //!
 //! Sentinels find each other through their master. Those that start with another master form a separate
 //! group, which reports only its own size. So the address is the only evidence that more Sentinels exist.
