@@ -23,6 +23,7 @@ pub use crate::protocol::settings::MAX_PERMITS;
 use crate::protocol::settings::{DEFAULT_NAMESPACE, Renewal};
 pub use crate::protocol::text::printable;
 use crate::protocol::wire::Key;
+pub use crate::protocol::wire::tls_remedy;
 
 /// The variable with the addresses.
 pub const NODES_VARIABLE: &str = names::NODES;

@@ -5,7 +5,7 @@ use std::future::pending;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use redlock_quorum::internal::{notice_new_servers, risks, start_client, tls_file_problems};
+use redlock_quorum::internal::{notice_new_servers, risks, start_client, tls_file_problems, tls_remedy};
 use redlock_quorum::{
     ConnectError, Diagnosis, InspectError, NodeDiagnosis, NodeReport, Redlock, RedlockBuilder, Report,
     Severity,
@@ -74,7 +74,10 @@ pub(crate) fn why_it_waits(diagnosis: &Diagnosis, is_fenced: bool) -> Option<Str
             let reason =
                 |node: &NodeDiagnosis| Some(format!("{}: {}", node.address(), node.election_trouble()?));
             let reasons: Vec<_> = diagnosis.nodes().iter().filter_map(reason).collect();
-            Some(format!("too few servers can vote for fenced locks: {}", reasons.join("; ")))
+            Some(format!(
+                "too few servers can vote for fenced locks: {}",
+                with_tls_remedy(reasons.join("; "))
+            ))
         }
         None if diagnosis.voting() < diagnosis.majority() => {
             Some(format!("too few servers can vote: {}", reasons(diagnosis)))
@@ -139,5 +142,12 @@ fn reasons(diagnosis: &Diagnosis) -> String {
         let reason = node.waits_because().or(node.trouble()).unwrap_or("may have lost locks");
         format!("{} {reason}", node.address())
     });
-    reasons.collect::<Vec<_>>().join(", ")
+    with_tls_remedy(reasons.collect::<Vec<_>>().join(", "))
+}
+
+fn with_tls_remedy(reasons: String) -> String {
+    match tls_remedy(&reasons) {
+        Some(remedy) => format!("{reasons}; {remedy}"),
+        None => reasons,
+    }
 }

@@ -206,3 +206,27 @@ async fn command_warns_once_of_an_unusable_file() {
     assert!(promptly(command.wait()).await.expect("started").success());
     assert_eq!(promptly(lines.next_line()).await.expect("UTF-8"), None);
 }
+
+#[cfg(all(feature = "cli", target_os = "linux"))]
+#[tokio::test]
+async fn standby_with_a_refused_certificate_leads_to_the_table() {
+    use std::process::Stdio;
+    use tokio::io::{AsyncBufReadExt, BufReader};
+
+    let authority = Authority::new("ours");
+    let (server, secret) = server_and_secret(&authority).await;
+    server.type_in::<()>("SET redlock:job holder").await;
+    let file = write(server.directory(), "redlock.toml", secret.settings(&server));
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+    command.args(["--config", &file, "run", "job", "--", "true"]).kill_on_drop(true);
+    let mut command = command.stderr(Stdio::piped()).spawn().expect("started");
+    until("a waiter", async || server.type_in("EXISTS redlock#wait:job").await).await;
+
+    reconfigure(&server, &Authority::new("theirs").pem(), &authority.sign(&HERE)).await;
+    let mut lines = BufReader::new(command.stderr.take().expect("a pipe")).lines();
+    let mut said = String::new();
+    while !said.contains("UnknownCA") {
+        said = promptly(lines.next_line()).await.expect("UTF-8").expect("a warning");
+    }
+    assert!(said.contains("still waits") && said.ends_with("docs/servers.md#tls-errors"), "{said}");
+}
