@@ -117,6 +117,8 @@ async fn survives_two_short_mistakes(script_rules: &str) {
     // A reconnect would restore the lists, too.
     let redlock = connected(over([node]).node_timeout(PROMPT)).await.namespace("shop");
     let guard = acquired(redlock.mutex("a")).await;
+    // Otherwise, the mistake can also hit the command that starts the tracking.
+    until("a tracked key", async || server.info("stats", "tracking_total_keys").await == "1").await;
 
     server.type_in::<()>(MISTAKE).await;
     proxy.delay([Direction::ToClient], SHORT_WAIT);
