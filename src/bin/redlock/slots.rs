@@ -57,9 +57,9 @@ fn warn_of_ignored_file(now: &ZonedDateTime) {
     let offset = zone.to_offset(now.timestamp());
     if offset != now.offset() {
         warn(format_args!(
-            "{} has the offset {offset}, but its path leads to the name of another time zone, so --every counts \
-             in UTC{}. A machine with that offset can run the job a second time: set TZ to the name of your \
-             zone, such as Europe/London",
+            "{} has the offset {offset}, but --every counts in UTC{}, because it uses only the name of the \
+             zone that this file links to. A machine in UTC{offset} can run the job a second time: set TZ to \
+             the name of your zone, such as Europe/London",
             printable(&path),
             now.offset()
         ));
