@@ -63,6 +63,9 @@ impl Election {
     /// `lead` has not seen the loss: nothing can stop synchronous code, so it may have continued beside the
     /// next leader. To lead only once, and always get the value, use [`run_to_end`](Election::run_to_end).
     ///
+    /// Only one call leads at a time, also within a process: a second one waits until the first has returned.
+    /// So run all loops of a leader inside one `lead`, in the threads of a [`std::thread::scope`].
+    ///
     /// # Errors
     ///
     /// See [`campaign`](Election::campaign).
