@@ -10,6 +10,7 @@ mod calls;
 mod deadlocks;
 mod escapes;
 mod guarantees;
+mod nested;
 mod outages;
 mod planted_bugs;
 mod processes;
