@@ -310,6 +310,29 @@ async fn handle_of_an_inner_lock_reports_the_outer_cause() {
     assert_eq!(inner.loss_cause(), Some(LossCause::HoldAtMost));
 }
 
+/// So a process that exits now leaves no key.
+#[tokio::test(start_paused = true)]
+async fn default_margin_of_a_limit_delays_no_release() {
+    let nodes = MemoryNodes::new(1);
+    let worker = nodes.redlock();
+    let inner = worker.mutex("inner").run(|_| pending::<()>());
+    worker.mutex("outer").hold_at_most(secs(3)).run(|_| inner).await.expect_err("lost");
+    assert_eq!(nodes.keys(0), ["redlock:outer"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drop_of_a_guard_releases_the_locks_of_its_tasks_at_once() {
+    let nodes = MemoryNodes::new(1);
+    let worker = nodes.redlock();
+    let guard = worker.mutex("outer").await.expect("free");
+    let (Work { began, finish: _finish, .. }, work) = work();
+    let task = tokio::spawn(guard.run_until_lost(worker.mutex("inner").run(|_| work)));
+    began.await.expect("free");
+    drop(guard);
+    task.await.expect("no panic").expect_err("released");
+    nodes.assert_nothing_left();
+}
+
 #[tokio::test(start_paused = true)]
 async fn inner_lock_keeps_its_own_limits() {
     let worker = || MemoryNodes::new(3).redlock();
@@ -423,7 +446,9 @@ async fn shutdown_leaves_an_inner_guard_even_without_a_margin() {
 async fn shutdown_beside_busy_threads_leaves_each_key_it_returns() {
     let cluster = Cluster::start(1).await;
     for round in 0..5 {
-        let worker = cluster.builder().ttl(LONG_TTL).max_ttl(LONG_TTL).connect().await.expect("a server");
+        // With a longer margin, a wrong release would come after the end of this test.
+        let builder = cluster.builder().ttl(LONG_TTL).max_ttl(LONG_TTL).margin(ms(5));
+        let worker = builder.connect().await.expect("a server");
         let (mut begins, mut finishes, mut calls) = (Vec::new(), Vec::new(), Vec::new());
         for task in 0..200 {
             let (Work { began, finish, .. }, work) = work();
@@ -467,4 +492,32 @@ async fn end_of_the_runtime_leaves_an_inner_lock_to_expire() {
     harness::until("the other lock is released", async || server.expiry("redlock:unrelated").await.is_none())
         .await;
     assert!(server.expiry("redlock:inner").await.is_some());
+}
+
+/// Returns the time from the end of the work to the next holder of `inner`, inside two locks that end at once.
+async fn gap_inside(outer_margin: Duration, middle_margin: Duration) -> Duration {
+    let nodes = MemoryNodes::new(1);
+    let worker = nodes.redlock();
+    let lock = |name, margin| worker.mutex(name).margin(margin).hold_at_most(secs(3) + margin);
+    let inner = worker.mutex("inner").run(|_| pending::<()>());
+    let middle = lock("middle", middle_margin).run(|_| inner);
+    lock("outer", outer_margin).run(|_| middle).await.expect_err("lost");
+    let stopped_at = Instant::now();
+    waiter(&nodes.redlock(), Run).await.expect("no panic").expect("no job") - stopped_at
+}
+
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn longer_margin_counts_if_two_locks_are_lost_together() {
+    assert_eq!([gap_inside(MARGIN, ms(100)).await, gap_inside(ms(100), MARGIN).await], [MARGIN; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn guard_dropped_after_the_cancellation_is_released_at_once() {
+    let nodes = MemoryNodes::new(1);
+    let worker = nodes.redlock();
+    let unrelated = worker.mutex("unrelated").await.expect("free");
+    cancel_with(&worker, worker.mutex("inner")).await;
+    drop(unrelated);
+    assert_eq!(nodes.keys(0), ["redlock:inner", "redlock:outer"]);
 }
