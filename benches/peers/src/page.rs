@@ -15,15 +15,21 @@ pub fn write(name: &str, results: &str) -> Result<(), Box<dyn Error>> {
     Ok(std::fs::write(PAGE, format!("{before}{begin}\n\n{results}\n\n{END}{after}"))?)
 }
 
-/// Says when and where the results were measured.
+/// Says when, where and with which version the results were measured.
 pub fn conditions() -> String {
     format!(
-        "Measured on {} with {}, {}, and {} on the same machine.",
+        "Measured on {} with redlock-quorum {}, {}, {}, and {} on the same machine.",
         output_of("date", &["+%Y-%m-%d"]),
+        library_version(),
         processor(),
         output_of("rustc", &["--version"]).split(" (").next().unwrap_or_default(),
         output_of("redis-server", &["--version"]).split(" sha").next().unwrap_or_default(),
     )
+}
+
+fn library_version() -> &'static str {
+    let mut manifest = include_str!("../../../Cargo.toml").lines();
+    manifest.find_map(|line| line.strip_prefix("version = ")).expect("a version").trim_matches('"')
 }
 
 fn processor() -> String {
