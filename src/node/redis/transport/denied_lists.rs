@@ -10,7 +10,7 @@
 use redis::{Cmd, Value as Wire};
 use tokio::sync::oneshot;
 
-use crate::node::redis::scripts::ScriptCall;
+use crate::node::redis::scripts::{ALL_LOADED, ScriptCall};
 use crate::protocol::wire::{Key, Refusal};
 
 #[derive(Default)]
@@ -72,10 +72,13 @@ impl DeniedLists {
 
 /// Needs the same permissions as the call of a release: one ACL selector must allow the command, and reading
 /// and writing of all keys. A plain command needs other ones, so its probe could repeat forever.
+///
+/// An ACL can also list the allowed hashes, so the probe uses one that each handshake calls. It must never send
+/// the text of [`ALL_LOADED`], because a server that has this script counts as having all others.
 fn empty_script(call: ScriptCall, keys: &[&[u8]]) -> Cmd {
     let (command, script) = match call {
         ScriptCall::Eval => ("EVAL", String::new()),
-        ScriptCall::EvalSha => ("EVALSHA", redis::Script::new("").get_hash().to_owned()),
+        ScriptCall::EvalSha => ("EVALSHA", redis::Script::new(&ALL_LOADED).get_hash().to_owned()),
     };
     redis::cmd(command).arg(script).arg(keys.len()).arg(keys).take()
 }

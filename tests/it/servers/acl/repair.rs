@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, PROMPT, SHORT_TTL, SHORT_WAIT, Server, is_redis_6, over, promptly, until};
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, SHORT_WAIT, Server, is_redis_6, over, promptly, until};
 use redlock_quorum::{AnyLock, NodeConfig, Redlock};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -205,4 +205,30 @@ async fn probe_ends_if_scripts_and_commands_have_other_permissions() {
             assert_probes_once(format!("{scripts} {keys}"), "").await;
         }
     }
+}
+
+/// Returns a rule for each script that a client calls to connect, and to extend and release a mutex.
+async fn rules_for_called_scripts() -> String {
+    let cluster = server_with_scripts().await;
+    let server = &cluster.servers[0];
+    type_into(&cluster.servers, &["CONFIG SET slowlog-log-slower-than 0", "SLOWLOG RESET"]).await;
+    let guard = acquired(cluster.redlock().await.mutex("a")).await;
+    promptly(guard.extend(LONG_TTL)).await.expect("the lock is held");
+    released(guard).await.expect("the lock was held");
+    let entries: Vec<Vec<redis::Value>> = server.type_in("SLOWLOG GET 128").await;
+    let mut rules = Vec::new();
+    for entry in entries {
+        let words: Vec<Vec<u8>> = redis::from_redis_value_ref(&entry[3]).expect("a command");
+        if words[0].eq_ignore_ascii_case(b"EVALSHA") {
+            rules.push(format!("+evalsha|{}", String::from_utf8_lossy(&words[1])));
+        }
+    }
+    rules.join(" ")
+}
+
+#[tokio::test]
+async fn probe_ends_if_only_listed_scripts_may_run() {
+    let scripts = rules_for_called_scripts().await;
+    let rules = format!("-eval -evalsha -script {scripts} ~shop:* ~shop#*");
+    assert_probes_once(rules, "resetkeys ~shop:*").await;
 }
