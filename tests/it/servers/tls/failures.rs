@@ -1,11 +1,12 @@
-//! Each failure of TLS leads to its row in the manual.
+//! Failures of TLS lead to their rows in the manual. The tests of the other rows are in the parent module, in
+//! `managed.rs`, in `tests/warnings.rs` and in `tests/service`.
 
-use harness::process::command_without_settings;
+use harness::process::{command_without_settings, free_port};
 use harness::{Server, over, promptly, until};
 use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
 use redlock_quorum::NodeConfig;
 
-use super::{ASKING, Authority, HERE, Identity, master_and_sentinel, server_as, write};
+use super::{ASKING, Authority, HERE, Identity, NOT_ASKING, master_and_sentinel, server_as, write};
 use crate::repository::tidy::read;
 
 const TABLE: &str = "docs/servers.md#tls-errors";
@@ -68,4 +69,57 @@ async fn lock_with_an_untrusted_sentinel_leads_to_the_table() {
         error.contains("UnknownIssuer") && error.contains(TABLE)
     })
     .await;
+}
+
+/// Checks that a client of this node gets the `error`, and that the table has a row for it.
+async fn assert_leads_to_its_row(node: NodeConfig, error: &str) {
+    let said = promptly(over([node]).connect()).await.expect_err(error).to_string();
+    assert!(said.contains(error) && said.contains(TABLE), "{error}: {said}");
+    assert!(read("docs/servers.md").contains(&format!("| `{error}` |")), "{error}");
+}
+
+fn node_of(server: &Server, trusted: &Authority) -> NodeConfig {
+    NodeConfig::new(format!("rediss://{}", server.address())).ca_certificate(trusted.pem())
+}
+
+#[tokio::test]
+async fn missing_client_certificate_leads_to_the_table() {
+    let ours = Authority::new("ours");
+    let server = server_as(&ours.sign(&HERE), &ours.pem(), &ASKING).await;
+    for (version, error) in [("TLSv1.2", "HandshakeFailure"), ("TLSv1.3", "CertificateRequired")] {
+        server.type_in::<()>(&format!("CONFIG SET tls-protocols {version}")).await;
+        assert_leads_to_its_row(node_of(&server, &ours), error).await;
+    }
+}
+
+#[tokio::test]
+async fn certificate_of_version_1_leads_to_the_table() {
+    let ours = Authority::new("ours");
+    // rcgen writes only version 3, so edit that field in the Base64 text. The long name gives the field a
+    // fixed offset. A client checks the version before the signature.
+    let mut identity = ours.sign(&["127.0.0.1", &"a".repeat(60)]);
+    assert!(identity.certificate.contains("AwIBAg"), "{}", identity.certificate);
+    identity.certificate = identity.certificate.replacen("AwIBAg", "AwIBAA", 1);
+    let server = server_as(&identity, &ours.pem(), &NOT_ASKING).await;
+    assert_leads_to_its_row(node_of(&server, &ours), "UnsupportedCertVersion").await;
+}
+
+/// The client's second connection to a member of a cluster resumes the session of its first one.
+#[tokio::test]
+async fn refused_session_ticket_leads_to_the_table() {
+    let ours = Authority::new("ours");
+    let bus = free_port().to_string();
+    let member = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--tls-cluster", "yes"];
+    let more = ["--cluster-announce-ip", "127.0.0.1", "--tls-session-caching", "no"];
+    let server = server_as(&ours.sign(&HERE), &ours.pem(), &[&member[..], &more, &ASKING].concat()).await;
+    server.type_in::<()>("CLUSTER ADDSLOTSRANGE 0 16383").await;
+    until("a complete cluster", async || {
+        server.type_in::<String>("CLUSTER INFO").await.contains("cluster_state:ok")
+    })
+    .await;
+    let client = ours.sign(&HERE);
+    let node = NodeConfig::new(format!("rediss+cluster://{}", server.address()))
+        .ca_certificate(ours.pem())
+        .client_certificate(&client.certificate, &client.key);
+    assert_leads_to_its_row(node, "InternalError").await;
 }
