@@ -15,7 +15,8 @@ use crate::api::once::{JobStatus, name as job_name, slot};
 use crate::api::redlock::Redlock;
 use crate::client::kinds::semaphore::Permits;
 use crate::config::{duration, names};
-use crate::error::ConnectError;
+use crate::error::{ConnectError, SettingsError};
+use crate::node::redis::backend;
 use crate::protocol::quorum::Quorum;
 pub use crate::protocol::readers::{READER_AT_GATE, READERS_AS_HOLDER, WRITER_AT_GATE};
 use crate::protocol::report::{NodeReport, Report};
@@ -90,6 +91,11 @@ pub async fn compare_settings(redlock: &Redlock) -> SettingsComparison {
 /// Whether one of the addresses is `memory://`.
 pub fn uses_memory(builder: &RedlockBuilder) -> bool {
     builder.config.uses_memory()
+}
+
+/// Checks the servers in the settings as [`RedlockBuilder::connect`] does, without connecting.
+pub fn check_nodes(builder: &RedlockBuilder) -> Result<(), SettingsError> {
+    backend::check_nodes(&builder.config)
 }
 
 /// The setting `renewal`.

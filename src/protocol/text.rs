@@ -46,22 +46,30 @@ pub fn printable_bytes(bytes: &[u8]) -> String {
 
 /// An invalid setting. Nothing was sent.
 ///
-/// `{}` prints the name, the value and the limit: `ttl is 0ns, but must be at least 1ms`.
+/// `{}` prints the name, the value and the limit: `ttl is 0ns, but must be at least 1ms`. If the
+/// setting belongs to one of several nodes, the message begins with its place in the list: `node 2 of 3: `.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SettingsError {
     field: &'static str,
     value: String,
     bound: String,
+    /// Boxed, because the errors of each call can contain this type.
+    node: Option<Box<NodePlace>>,
 }
 
 impl SettingsError {
     pub(crate) fn new(field: &'static str, value: impl Shown, bound: fmt::Arguments<'_>) -> Self {
-        SettingsError { field, value: value.shown(), bound: bound.to_string() }
+        SettingsError { field, value: value.shown(), bound: bound.to_string(), node: None }
     }
 
     /// Names the variable that contains the value.
     pub(crate) fn in_variable(self, variable: &'static str) -> Self {
         SettingsError { field: variable, ..self }
+    }
+
+    /// Names the node that has the setting.
+    pub(crate) fn in_node(self, place: NodePlace) -> Self {
+        SettingsError { node: Some(Box::new(place)), ..self }
     }
 
     /// The name of the setting.
@@ -82,6 +90,9 @@ impl SettingsError {
 
 impl fmt::Display for SettingsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(place) = &self.node {
+            write!(f, "{place}")?;
+        }
         write!(f, "{} is {}, but must be {}", self.field, self.value, self.bound)
     }
 }
@@ -93,6 +104,20 @@ impl fmt::Debug for SettingsError {
 }
 
 impl std::error::Error for SettingsError {}
+
+/// The place of a node in the user's list. An error begins with it, because the address may be hidden.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NodePlace {
+    pub(crate) index: usize,
+    pub(crate) count: usize,
+}
+
+/// Prints `node 2 of 3: `, or nothing for the only node.
+impl fmt::Display for NodePlace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.count > 1 { write!(f, "node {} of {}: ", self.index + 1, self.count) } else { Ok(()) }
+    }
+}
 
 /// Formats an invalid value for the error message.
 pub(crate) trait Shown {

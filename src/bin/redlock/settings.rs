@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use redlock_quorum::internal::{
-    NODES_VARIABLE, misspelled_variables, printable, renewal, renewed_ttl, setting_names, uses_memory,
+    NODES_VARIABLE, check_nodes, misspelled_variables, printable, renewal, renewed_ttl, setting_names,
+    uses_memory,
 };
 use redlock_quorum::{RedlockBuilder, Renewal};
 
@@ -97,7 +98,13 @@ fn read(file: &Path) -> Result<RedlockBuilder, CommandError> {
     if let Err(error) = toml::from_str::<toml::Table>(&text) {
         return Err(CommandError(format!("{name}, {}", explain(&error, &text))));
     }
-    toml::from_str(&text).map_err(|error| CommandError(format!("{name}: {}", error.message())))
+    let builder =
+        toml::from_str(&text).map_err(|error| CommandError(format!("{name}: {}", error.message())))?;
+    // A connect would find the same mistakes, but cannot name the file. `memory://` gets its own error.
+    if !uses_memory(&builder) {
+        check_nodes(&builder).map_err(|error| CommandError(format!("{name}: {error}")))?;
+    }
+    Ok(builder)
 }
 
 fn read_text(file: &Path) -> io::Result<String> {

@@ -156,7 +156,10 @@ async fn invalid_input_is_rejected_with_field_value_and_limit() {
     }
     for (builder, message) in [
         (Redlock::builder(), "nodes is \"\", but must be at least 1 node"),
-        (Redlock::builder().nodes(["a", "b", "A:6379"]), "nodes is \"A:6379\", but must be listed only once"),
+        (
+            Redlock::builder().nodes(["a", "b", "A:6379"]),
+            "node 3 of 3: nodes is \"A:6379\", but must be listed only once",
+        ),
         (
             Redlock::builder().nodes(["redis://u:secret@a:b"]),
             "nodes is \"redis://u:***@a:***\", but must be host",

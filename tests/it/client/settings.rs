@@ -1,9 +1,12 @@
 //! Settings from the environment and from files.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
+use harness::process::Directory;
 use redlock_quorum::{
-    Backoff, FencingAfterDataLoss, Redlock, RedlockBuilder, Renewal, RestartProtection, WaitBy,
+    Backoff, ConnectError, FencingAfterDataLoss, NodeConfig, Nodes, Redlock, RedlockBuilder, Renewal,
+    RestartProtection, SettingsError, WaitBy,
 };
 
 use crate::common::only_test;
@@ -146,7 +149,6 @@ fn nodes_in_code_replace_the_configured_ones() {
 #[cfg(feature = "serde")]
 #[test]
 fn file_can_set_the_login_of_each_node() {
-    use redlock_quorum::NodeConfig;
     let json = r#"{"nodes": ["10.0.0.1", {"address": "10.0.0.2:7000", "username": "app", "password": "p@ss,word",
         "sentinel_password": 12345, "sentinel_password_file": "/a", "database": 2, "appendfsync_always": true, "connect_timeout": "3s"}]}"#;
     let read: RedlockBuilder = serde_json::from_str(json).expect("valid settings");
@@ -206,6 +208,109 @@ fn invalid_file_names_the_setting() {
         let error = serde_json::from_str::<RedlockBuilder>(json).expect_err("invalid").to_string();
         let shows_password = error.contains("secret") || error.contains("1234");
         assert!(error.contains(expected) && !shows_password, "{error}");
+    }
+}
+
+/// Returns three nodes, of which the one with this number is `wrong`.
+fn three_with<N: From<String>>(number: usize, wrong: N) -> [N; 3] {
+    let mut nodes = [1, 2, 3].map(|port| N::from(format!("redis://127.0.0.1:{port}")));
+    nodes[number - 1] = wrong;
+    nodes
+}
+
+fn settings_error(builder: RedlockBuilder) -> SettingsError {
+    match builder.connect_lazy() {
+        Err(ConnectError::Settings(error)) => error,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn oversized_password_file(directory: &Directory) -> PathBuf {
+    let file = directory.path().join("password");
+    std::fs::write(&file, "x".repeat(100_000)).expect("a writable directory");
+    file
+}
+
+#[test]
+fn invalid_node_is_named_by_its_place() {
+    let directory = Directory::new();
+    let file = oversized_password_file(&directory);
+    for number in 1..=3 {
+        let check = |list: Nodes, wrong: Nodes| {
+            let [error, alone] = [list, wrong].map(|nodes| settings_error(Redlock::builder().nodes(nodes)));
+            assert_eq!(error.to_string(), format!("node {number} of 3: {alone}"));
+            assert_eq!((error.field(), error.value()), (alone.field(), alone.value()));
+            assert_eq!(error.bound(), alone.bound());
+            assert!(!format!("{error:?}").contains("secret"), "{error:?}");
+        };
+        for address in [
+            "${REDIS_URL}",
+            "redis:/secret",
+            "redis://:secret/secret@127.0.0.1",
+            "127.0.0.1?appendfsync_always=x",
+            "redis+sentinel://127.0.0.1:4,25000/master",
+            "redis+cluster://127.0.0.1:4,127.0.0.1:5?votes=2",
+        ] {
+            let list = three_with(number, address.to_owned());
+            check(list.join(",").into(), address.into());
+            check(list.into(), address.into());
+        }
+        let node = || NodeConfig::new("127.0.0.1:4");
+        for node in [node().connect_timeout(Duration::ZERO), node().password_file(&file)] {
+            check(three_with(number, node.clone()).into(), node.into());
+        }
+    }
+}
+
+/// The cluster has three votes, but one place in the list.
+#[test]
+fn repeated_node_is_named_by_its_place() {
+    let nodes = "redis+cluster://127.0.0.1:1?votes=3,127.0.0.1:2,127.0.0.1:2";
+    let error = settings_error(Redlock::builder().nodes(nodes)).to_string();
+    assert!(error.starts_with("node 3 of 3: ") && error.contains("listed only once"), "{error}");
+}
+
+#[test]
+fn invalid_password_file_of_the_client_names_no_node() {
+    let builder = Redlock::builder().nodes("127.0.0.1:1,redis+sentinel://127.0.0.1:2/master,127.0.0.1:3");
+    let directory = Directory::new();
+    let file = oversized_password_file(&directory);
+    for builder in [builder.clone().password_file(&file), builder.sentinel_password_file(&file)] {
+        let error = settings_error(builder);
+        assert!(error.to_string().starts_with(error.field()), "{error}");
+    }
+}
+
+#[cfg(feature = "serde")]
+#[test]
+fn invalid_node_in_a_file_is_named_by_its_place() {
+    use serde_json::{Value, json};
+
+    let error_of = |nodes: &[Value]| {
+        serde_json::from_value::<RedlockBuilder>(json!({ "nodes": nodes })).expect_err("invalid").to_string()
+    };
+    for wrong in [
+        json!(1234),
+        json!({ "database": 2 }),
+        json!({ "url": "redis://:secret@a" }),
+        json!({ "address": "a", "database": "two" }),
+        json!({ "address": "a", "ttl": "5s" }),
+        json!({ "address": "a", "ca_certificate": "/no/file" }),
+    ] {
+        let alone = error_of(std::slice::from_ref(&wrong));
+        for number in 1..=3 {
+            assert_eq!(error_of(&three_with(number, wrong.clone())), format!("node {number} of 3: {alone}"));
+        }
+    }
+}
+
+/// Below `[redlock]`, a table `[[nodes]]` would take the nodes out of that section.
+#[cfg(feature = "serde")]
+#[test]
+fn advice_on_a_misplaced_setting_also_fits_a_section() {
+    for json in [r#"{"nodes": "a", "password": "b"}"#, r#"{"nodes": [{"address": "a", "ttl": "5s"}]}"#] {
+        let error = serde_json::from_str::<RedlockBuilder>(json).expect_err("misplaced").to_string();
+        assert!(error.contains("[[nodes]]") && error.contains("[[redlock.nodes]]"), "{error}");
     }
 }
 

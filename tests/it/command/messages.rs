@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use harness::clock::Clock;
+use harness::process::{Directory, command_without_settings};
 use harness::{Cluster, Server, promptly, until};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -205,6 +206,38 @@ async fn memory_address_is_refused_by_each_verb() {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(error.contains("cannot use memory://") && output.stdout.is_empty(), "{line}: {error}");
         assert_eq!(output.status.code(), Some(125), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn invalid_nodes_are_named_with_their_file_or_variable() {
+    let directory = Directory::new();
+    let file = directory.path().join("locks.toml");
+    let refusal = async |command: &mut tokio::process::Command| {
+        let output = promptly(command.output()).await.expect("started");
+        assert_eq!(output.status.code(), Some(125), "{output:?}");
+        String::from_utf8(output.stderr).expect("UTF-8")
+    };
+    for line in ["run a --if-unreachable run -- true", "once a --slot 1 -- true", "status", "list"] {
+        let command =
+            || tokio::process::Command::from(command_without_settings(env!("CARGO_BIN_EXE_redlock")));
+        for (text, expected) in [
+            ("", r#"nodes is "", but must be at least 1 node"#),
+            ("nodes = []", r#"nodes is "", but must be at least 1 node"#),
+            ("nodes = '${REDIS_URL}'", r#"nodes is "***""#),
+            ("nodes = ['127.0.0.1:1', '${REDIS_URL}', '127.0.0.1:3']", r#"node 2 of 3: nodes is "***""#),
+            ("nodes = ['127.0.0.1:1', { database = 2 }]", "node 2 of 2: the address of a node is missing"),
+        ] {
+            std::fs::write(&file, text).expect("a writable directory");
+            let error = refusal(command().arg("--config").arg(&file).args(line.split(' '))).await;
+            assert!(
+                error.starts_with(&format!("redlock: {}: {expected}", file.display())),
+                "{line}: {error}"
+            );
+        }
+        let nodes = "127.0.0.1:1,${REDIS_URL},127.0.0.1:3";
+        let error = refusal(command().env("REDLOCK_NODES", nodes).args(line.split(' '))).await;
+        assert!(error.starts_with(r#"redlock: node 2 of 3: REDLOCK_NODES is "***""#), "{line}: {error}");
     }
 }
 

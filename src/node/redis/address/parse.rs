@@ -17,7 +17,7 @@ use crate::config::node::{NodeConfig, PasswordFiles, check_connect_timeout};
 use crate::node::redis::progress::Progress;
 #[cfg(feature = "tls-no-provider")]
 use crate::node::redis::transport::tls::Tls;
-use crate::protocol::text::SettingsError;
+use crate::protocol::text::{NodePlace, SettingsError};
 use crate::protocol::wire::HashTag;
 
 /// Creates the error for an address from what it must be.
@@ -40,8 +40,13 @@ impl Target {
             return Err(SettingsError::new("nodes", "", format_args!("at least 1 node")));
         }
         let mut targets: Vec<Target> = Vec::with_capacity(configs.len());
-        let parsed: Vec<_> = configs.iter().map(Target::parse).collect::<Result<_, _>>()?;
-        for mut target in parsed.into_iter().flat_map(Target::for_each_vote) {
+        let mut votes = Vec::new();
+        for (index, config) in configs.iter().enumerate() {
+            let place = NodePlace { index, count: configs.len() };
+            let target = Target::parse(config).map_err(|error| config.locate(error, place))?;
+            votes.extend(target.for_each_vote().into_iter().map(|target| (place, target)));
+        }
+        for (place, mut target) in votes {
             // `mymaster` is the usual name, so two independent masters often have the same one. The same is
             // true for clusters.
             if target.directory.is_some() && targets.iter().any(|other| other.is_same(&target)) {
@@ -49,7 +54,7 @@ impl Target {
             }
             if targets.iter().any(|other| other.is_same(&target)) {
                 let bound = format_args!("listed only once: each server has one vote");
-                return Err(SettingsError::new("nodes", target.name, bound));
+                return Err(SettingsError::new("nodes", target.name, bound).in_node(place));
             }
             targets.push(target);
         }

@@ -320,7 +320,10 @@ fn number_is_refused_as_a_host() {
         assert!(read(host).is_ok(), "{host}");
     }
     let list = Target::all(&Nodes::from("127.0.0.1, 25000").0).err().expect("a port without a host");
-    assert!(list.to_string().starts_with("nodes is \"25000\", but must be a host name"), "{list}");
+    assert!(
+        list.to_string().starts_with("node 2 of 2: nodes is \"25000\", but must be a host name"),
+        "{list}"
+    );
 }
 
 #[test]
@@ -526,7 +529,7 @@ fn node_named_twice_is_refused() {
     let message = Target::all(&twice).err().map(|error| error.to_string());
     assert_eq!(
         message.as_deref(),
-        Some("nodes is \"A:1\", but must be listed only once: each server has one vote")
+        Some("node 3 of 3: nodes is \"A:1\", but must be listed only once: each server has one vote")
     );
     let none = Target::all(&[]).err().map(|error| error.to_string());
     assert_eq!(none.as_deref(), Some("nodes is \"\", but must be at least 1 node"));
