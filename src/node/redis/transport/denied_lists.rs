@@ -73,8 +73,8 @@ impl DeniedLists {
 /// Needs the same permissions as the call of a release: one ACL selector must allow the command, and reading
 /// and writing of all keys. A plain command needs other ones, so its probe could repeat forever.
 ///
-/// An ACL can also list the allowed hashes, so the probe uses one that each handshake calls. It must never send
-/// the text of [`ALL_LOADED`], because a server that has this script counts as having all others.
+/// An ACL can also list the allowed hashes, so the probe uses one that each handshake calls. It must never
+/// send the text of [`ALL_LOADED`], because a server that has this script counts as having all others.
 fn empty_script(call: ScriptCall, keys: &[&[u8]]) -> Cmd {
     let (command, script) = match call {
         ScriptCall::Eval => ("EVAL", String::new()),
