@@ -373,6 +373,26 @@ async fn next_holder_of_the_outer_lock_finds_the_inner_one_free() {
     }
 }
 
+/// With `yields`, the task of the middle lock is cancelled before the release, and otherwise after it.
+#[tokio::test(start_paused = true)]
+async fn release_of_the_lost_lock_also_frees_the_inner_ones() {
+    for (kind, yields) in OUTER.into_iter().flat_map(|kind| [(kind, true), (kind, false)]) {
+        let nodes = MemoryNodes::like_production(3, 1);
+        let worker = nodes.redlock();
+        let inner = Lock::new(&worker, Run, "inner").hold(Run, pending());
+        let middle = Lock::new(&worker, kind, "middle").hold(kind, inner);
+        let leadership = worker.election("outer").hold_at_most(secs(7)).campaign().await.expect("free");
+        leadership.run_until_lost(middle).await.expect_err("lost");
+        if yields {
+            sleep(ms(100)).await;
+            assert!(nodes.keys(0).contains(&"redlock:inner".to_owned()), "{kind:?}");
+        }
+        leadership.resign().await.expect("within the margin");
+        sleep(ms(1)).await;
+        nodes.assert_nothing_left();
+    }
+}
+
 /// The inner guard is dropped last, so the time of the earlier drops must count.
 #[tokio::test(start_paused = true)]
 async fn slow_drop_of_the_work_does_not_delay_the_release() {

@@ -1,0 +1,75 @@
+//! The release of a lock inside work that the loss of another lock has cancelled. It waits for the end of the
+//! margin of that outer lock, or for its release.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use crate::client::claim::ActiveClaim;
+use crate::error::LossCause;
+use crate::protocol::event::Phase;
+use crate::protocol::settings::SHORT_MARGIN;
+use crate::protocol::time::Instant;
+use crate::system::clock::sleep_until;
+use crate::system::sync::{OnDrop, lock};
+
+impl ActiveClaim {
+    /// Ends the hold now, and releases the lock after `time_to_stop`, or with `outer`. Until then, the claim
+    /// stays in the registry, so `shutdown` waits for it.
+    pub(crate) fn release_after(self: &Arc<Self>, time_to_stop: Duration, cause: LossCause, outer: &Self) {
+        let release_at = self.now() + time_to_stop;
+        let state = lock(&self.state);
+        let (is_released, is_revoked) = (state.release_requested, state.is_revoked);
+        drop(state);
+        // A shutdown has promised that the keys stay.
+        if is_revoked && !is_released {
+            return;
+        }
+        // No request ends within the shortest margin, and a process that exits now would leave the keys.
+        if is_released || time_to_stop <= SHORT_MARGIN {
+            return self.begin_release();
+        }
+        let phase = self.update(|state| {
+            state.release_at = Some(release_at);
+            self.invalidate(state, cause);
+            state.claim.phase()
+        });
+        // `hold_at_least` outlasts the validity, so the release is on its way.
+        if phase == Phase::Over {
+            return self.begin_release();
+        }
+        lock(&outer.state).inner_locks.push(Arc::downgrade(self));
+        // If the runtime ends first, the registry must not keep the claim, and with it the client.
+        let leave = OnDrop::new({
+            let active = self.clone();
+            move || active.leave_to_expire(cause)
+        });
+        let active = self.clone();
+        self.context.runtime.spawn(async move {
+            sleep_until(&*active.context.clock, release_at).await;
+            leave.cancel();
+            active.request_release();
+        });
+    }
+
+    /// The holder gives up the rest of its margin. Call it before the release of this lock, so that the next
+    /// holder finds the inner ones free.
+    pub(crate) fn release_inner_locks(&self) {
+        let inner_locks = std::mem::take(&mut lock(&self.state).inner_locks);
+        for inner in inner_locks.iter().filter_map(Weak::upgrade) {
+            // A task of that lock may not be cancelled yet.
+            lock(&inner.state).release_at = None;
+            inner.release_inner_locks();
+            inner.begin_release();
+        }
+    }
+
+    /// Until when this lock protects the requests of work that is cancelled now.
+    pub(crate) fn end_of_margin(&self) -> Instant {
+        let (state, now) = (lock(&self.state), self.now());
+        match (state.release_at, state.claim.valid_until()) {
+            (Some(release_at), _) => release_at,
+            (None, Some(valid_until)) => valid_until.min(now + self.config.margin),
+            (None, None) => now,
+        }
+    }
+}
