@@ -21,6 +21,8 @@ pub(crate) enum Facts {
     Up {
         peer: Peer,
         sentinels: SentinelFacts,
+        /// The node is the only vote in a Redis Cluster, and another master there has a replica.
+        is_in_replicated_cluster: bool,
         /// Why the server refuses a command that each lock needs. `None` if it accepts all of them.
         refusal: Option<Refusal>,
         /// What the server reports about itself, or why it reports nothing.
@@ -42,15 +44,33 @@ pub(crate) struct SentinelFacts {
     pub separate_groups: Option<String>,
     /// A message for each id that several of them have.
     pub shared_ids: Vec<String>,
+    /// Their number. Addresses with the same id count as one.
+    pub listed: usize,
     pub opinions: Vec<SentinelOpinion>,
+    /// The address of each one whose last poll has failed, and the reason.
+    pub silent: Vec<(String, String)>,
+    /// The addresses of those that have neither answered nor failed yet. They may hang, or only be distant.
+    pub unheard: Vec<String>,
 }
 
-/// What one Sentinel says about its master. Both strings are addresses.
+/// What one Sentinel says about its master and its group. `sentinel` and `master` are addresses.
 #[derive(Clone, Debug)]
 pub(crate) struct SentinelOpinion {
     pub sentinel: String,
+    pub id: String,
     pub master: String,
     pub is_master_down: bool,
+    pub group: SentinelGroup,
+}
+
+/// The Sentinels of a master, as one of them sees them. Only for diagnostics.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SentinelGroup {
+    /// The number that it knows, including itself and those that are down.
+    pub size: usize,
+    pub quorum: usize,
+    /// The id and the address of each one that it considers down. Empty if the user may not ask.
+    pub down: Vec<(String, String)>,
 }
 
 /// What the client has concluded about the server when it connected.
@@ -94,7 +114,9 @@ pub(crate) struct ServerInfo {
     /// Some services have a limit, but do not report it.
     pub has_memory_limit: Option<bool>,
     /// The number of connected replicas.
-    pub replicas: u64,
+    pub replicas: Option<u64>,
+    /// `min-replicas-to-write` is set, so the server refuses locks without a replica.
+    pub needs_replica: bool,
     /// See [`InfoReply`] for this field and the next two.
     pub started_with_data: bool,
     pub started_unavailable: bool,

@@ -1,19 +1,21 @@
 //! Warnings about Sentinels with which locks work, but a failover may not.
+//!
+//! Advice gives the consequence, and leads to the manual. It has no remedy, because editing or resetting a
+//! Sentinel can lose data without the checks that the manual lists.
 
 use crate::node::facts::SentinelFacts;
 
-/// A copy that keeps `known-sentinel` can count itself twice, so that clients need a larger majority.
-pub(super) const SHARED_ID_ADVICE: &str = "if these addresses lead to one Sentinel, list only one of them. \
-    If sentinel.conf was copied, a failover may lack votes: stop one copy at a time, remove the lines \
-    `sentinel myid` and `sentinel known-sentinel` from its file, and start it again";
+pub(super) const SEPARATE_GROUPS_ADVICE: &str =
+    "clients that use different masters can hold the same lock: see docs/sentinel.md#warnings";
+
+pub(super) const SHARED_ID_ADVICE: &str =
+    "unless these addresses lead to one Sentinel, a failover may lack votes: see docs/sentinel.md#warnings";
 
 const OTHER_ADDRESS_ADVICE: &str = "this is normal during a failover. If it lasts, clients cannot count this \
-    Sentinel towards a majority: stop it, write the majority's address in its line `sentinel monitor`, and start \
-    it again";
+    Sentinel towards a majority: see docs/sentinel.md#warnings";
 
 const MASTER_DOWN_ADVICE: &str = "this is normal for a moment after an outage, or during a failover. If it \
-    lasts, a failover may not happen when the master fails: check this Sentinel's auth-pass, auth-user and \
-    tls-replication, and its network path to the master";
+    lasts, a failover may not happen when the master fails: see docs/sentinel.md#warnings";
 
 /// Returns a warning and advice for each Sentinel that disagrees about the `master`, which a majority has
 /// confirmed.

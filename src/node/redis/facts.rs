@@ -16,6 +16,7 @@ use super::topology::{cluster, discovery};
 use super::{codec, info};
 use crate::node::facts::{Facts, Missing, Peer, ServerInfo};
 use crate::protocol::wire::{Key, Refusal, Unknown};
+use crate::system::sync::lock;
 
 /// Returns the commands that acquire, renew and release a lock, with arguments that change nothing if the key
 /// is missing.
@@ -75,7 +76,9 @@ pub(super) async fn of_peer(
             (server_info(&info, &config, target), refusal)
         }
     };
-    Facts::Up { peer, sentinels, refusal, info }
+    let is_in_replicated_cluster =
+        target.cluster_part().is_some_and(|part| part.votes == 1 && *lock(&part.others_have_replicas));
+    Facts::Up { peer, sentinels, is_in_replicated_cluster, refusal, info }
 }
 
 fn server_info(reply: &Wire, config: &Wire, target: &Target) -> Result<Box<ServerInfo>, Unknown> {

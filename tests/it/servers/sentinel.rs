@@ -1,6 +1,7 @@
 //! A master and its replica as one node. Real Sentinels replace the master while a lock is held.
 
 mod mistakes;
+mod spares;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -10,7 +11,9 @@ use harness::pausable::PausableClient;
 use harness::proxy::Proxy;
 use harness::sentinels::{DividedNetwork, MASTER, Watched, address};
 use harness::{Cluster, PROMPT, SHORT_TTL, over, patient_connection, promptly, soon, until, until_within};
-use redlock_quorum::{AcquireError, ConnectError, FencingToken, Redlock, RedlockBuilder, RestartProtection};
+use redlock_quorum::{
+    AcquireError, ConnectError, FencingToken, Finding, Redlock, RedlockBuilder, RestartProtection, Severity,
+};
 
 use crate::common::busy_locks::{Busy, PLAIN};
 use crate::common::connected;
@@ -45,6 +48,31 @@ async fn connect_with_ttl(address: String, ttl: Duration) -> Redlock {
             Err(error) => assert!(started.elapsed() < FAILOVER, "{error}"),
         }
     }
+}
+
+/// Waits until the node can vote, and has exactly one warning for each of these parts, in this order.
+pub(crate) async fn warnings<const N: usize>(redlock: &Redlock, parts: [&str; N]) -> [Finding; N] {
+    let mut found = Vec::new();
+    until_within(FAILOVER, &format!("the warnings {parts:?}"), async || {
+        let diagnosis = redlock.diagnose().await;
+        found = diagnosis.findings().to_vec();
+        found.retain(|finding| finding.severity() >= Severity::Warning);
+        diagnosis.voting() == 1
+            && found.len() == N
+            && found.iter().zip(parts).all(|(finding, part)| finding.what().contains(part))
+    })
+    .await;
+    for finding in &found {
+        assert_eq!(finding.severity(), Severity::Warning, "{finding}");
+        assert_leads_to_the_manual(finding.advice());
+    }
+    found.try_into().expect("the length was checked")
+}
+
+/// A remedy can do harm without the checks in the manual, so a message must not give one.
+fn assert_leads_to_the_manual(advice: &str) {
+    assert!(advice.ends_with(": see docs/sentinel.md#warnings"), "{advice}");
+    assert!(!advice.contains('`') && !advice.contains("SENTINEL"), "{advice}");
 }
 
 async fn fencing_token(redlock: &Redlock) -> FencingToken {
@@ -372,6 +400,8 @@ async fn status_with_separate_groups_of_sentinels_fails() {
         let (code, text) = status(address(two.sentinels.iter().chain(&one.sentinels))).await;
         assert_eq!(code, Some(1), "{text}");
         assert!(["separate groups", &stray, state].iter().all(|part| text.contains(part)), "{text}");
+        let advice = text.lines().skip_while(|line| !line.contains("separate groups")).nth(1);
+        assert_leads_to_the_manual(advice.expect("a line of advice"));
     };
     fails_with("can vote, answered").await;
     two.sentinels[1].type_in::<()>("SENTINEL REMOVE mymaster").await.expect("an operator");

@@ -45,6 +45,8 @@ pub(crate) struct ClusterPart {
     /// The last promoted master, and when this client noticed it. Only used if the server cannot store this
     /// time.
     pub(crate) noticed: Arc<Mutex<Option<(Identity, Instant)>>>,
+    /// Whether the last list of masters had a replica of another master, for diagnostics.
+    pub(crate) others_have_replicas: Arc<Mutex<bool>>,
 }
 
 impl ClusterPart {

@@ -280,6 +280,7 @@ impl Target {
             agreement: Arc::default(),
             known_masters: Arc::default(),
             noticed: Arc::default(),
+            others_have_replicas: Arc::default(),
         };
         let server = hosts[0].clone();
         let directory = Some(Directory { hosts, lookup: Lookup::Slot(part) });

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::node::facts::{SentinelFacts, SentinelOpinion};
+use crate::node::facts::{SentinelFacts, SentinelGroup, SentinelOpinion};
 use crate::protocol::text::printable;
 
 /// The latest state of each listed address.
@@ -16,7 +16,8 @@ pub(crate) struct ListedSentinels(BTreeMap<String, State>);
 enum State {
     /// It has neither answered nor failed yet.
     Unheard,
-    Silent,
+    /// Contains the reason.
+    Silent(String),
     Answered(SentinelView),
 }
 
@@ -28,6 +29,7 @@ pub(crate) struct SentinelView {
     pub(crate) is_master_down: bool,
     /// The ids of the other Sentinels that it knows. Empty if the user may not ask.
     pub(crate) peers: Vec<String>,
+    pub(crate) group: SentinelGroup,
 }
 
 impl SentinelView {
@@ -45,9 +47,10 @@ impl ListedSentinels {
         ListedSentinels(addresses.into_iter().map(|address| (address.to_owned(), State::Unheard)).collect())
     }
 
-    /// Records the answer at a listed address, or that there was none.
-    pub(crate) fn record(&mut self, address: &str, view: Option<SentinelView>) {
-        self.0.insert(address.to_owned(), view.map_or(State::Silent, State::Answered));
+    /// Records the answer at a listed address, or why there was none.
+    pub(crate) fn record(&mut self, address: &str, view: Result<SentinelView, &str>) {
+        let state = view.map_or_else(|reason| State::Silent(reason.to_owned()), State::Answered);
+        self.0.insert(address.to_owned(), state);
     }
 
     /// Returns whether each address has answered or failed.
@@ -62,16 +65,22 @@ impl ListedSentinels {
     }
 
     pub(crate) fn facts(&self) -> SentinelFacts {
-        let opinions = self.views().map(|(address, view)| SentinelOpinion {
-            sentinel: address.clone(),
-            master: view.master.clone(),
-            is_master_down: view.is_master_down,
-        });
-        SentinelFacts {
+        let mut facts = SentinelFacts {
             separate_groups: self.separate_groups(),
             shared_ids: self.shared_ids(),
-            opinions: opinions.collect(),
+            listed: self.count(),
+            ..SentinelFacts::default()
+        };
+        for (sentinel, state) in self.0.clone() {
+            match state {
+                State::Unheard => facts.unheard.push(sentinel),
+                State::Silent(reason) => facts.silent.push((sentinel, reason)),
+                State::Answered(SentinelView { id, master, is_master_down, group, .. }) => {
+                    facts.opinions.push(SentinelOpinion { sentinel, id, master, is_master_down, group });
+                }
+            }
         }
+        facts
     }
 
     /// Returns a message for each id that several addresses report.
@@ -103,7 +112,7 @@ impl ListedSentinels {
     fn views(&self) -> impl Iterator<Item = (&String, &SentinelView)> {
         self.0.iter().filter_map(|(address, state)| match state {
             State::Answered(view) => Some((address, view)),
-            State::Unheard | State::Silent => None,
+            State::Unheard | State::Silent(_) => None,
         })
     }
 }
@@ -115,7 +124,13 @@ mod tests {
     /// Each character of `peers` is an id.
     fn view(id: &str, master: &str, peers: &str) -> SentinelView {
         let peers = peers.chars().map(String::from).collect();
-        SentinelView { id: id.to_owned(), master: master.to_owned(), is_master_down: false, peers }
+        SentinelView {
+            id: id.to_owned(),
+            master: master.to_owned(),
+            is_master_down: false,
+            peers,
+            group: SentinelGroup::default(),
+        }
     }
 
     #[test]
@@ -124,7 +139,7 @@ mod tests {
         for (address, id, count) in
             [("a", Some("1"), 3), ("b", Some("1"), 2), ("c", Some("2"), 2), ("b", None, 3)]
         {
-            listed.record(address, id.map(|id| view(id, "m", "")));
+            listed.record(address, id.map(|id| view(id, "m", "")).ok_or("timed out"));
             assert_eq!(listed.count(), count, "{address} {id:?}");
         }
     }
@@ -139,8 +154,8 @@ mod tests {
             ("it was never in the group", view("3", "n", ""), true),
         ] {
             let mut listed = ListedSentinels::new(["a", "b", "c"]);
-            listed.record("a", Some(view("1", "m", "2")));
-            listed.record("b", Some(other));
+            listed.record("a", Ok(view("1", "m", "2")));
+            listed.record("b", Ok(other));
             let expected = is_separate.then_some("a names m, b names n");
             assert_eq!(listed.separate_groups().as_deref(), expected, "{story}");
         }

@@ -87,6 +87,11 @@ impl SlotMap {
         }
         masters
     }
+
+    /// Returns whether a master other than this one has a replica.
+    pub(crate) fn has_replica_of_other_than(&self, master: &Member) -> bool {
+        self.shards.iter().any(|servers| servers.len() > 1 && servers[0].id != master.id)
+    }
 }
 
 /// Removes a line such as `*3` or `:252` from the front, and returns its number.

@@ -3,24 +3,13 @@
 use futures::future::join_all;
 use harness::proxy::Proxy;
 use harness::sentinels::{MASTER, Sentinel, Watched, address};
-use harness::{PROMPT, Server, until, until_within};
-use redlock_quorum::{Finding, Redlock, Severity};
+use harness::{PROMPT, Server, until};
+use redlock_quorum::Finding;
 
-use super::{DOWN_AFTER, FAILOVER, builder, connect};
+use super::{DOWN_AFTER, FAILOVER, builder, connect, warnings};
 
-/// Waits until the node can vote, and has exactly `N` warnings and errors.
-async fn warnings<const N: usize>(redlock: &Redlock) -> [Finding; N] {
-    let mut found = Vec::new();
-    until_within(FAILOVER, &format!("{N} warnings"), async || {
-        let diagnosis = redlock.diagnose().await;
-        found = diagnosis.findings().to_vec();
-        found.retain(|finding| finding.severity() >= Severity::Warning);
-        diagnosis.voting() == 1 && !diagnosis.has_split_sentinels() && found.len() == N
-    })
-    .await;
-    assert!(found.iter().all(|finding| finding.severity() == Severity::Warning), "{found:?}");
-    found.try_into().expect("the length was checked")
-}
+/// Most of these tests need no replica.
+const NO_REPLICA: &str = "has no replica";
 
 /// The id consists of one digit.
 async fn sentinel(master_port: u16, id: &str) -> Sentinel {
@@ -44,15 +33,13 @@ async fn sentinel_without_the_password_is_named_until_it_has_it() {
     sentinels.push(Sentinel::start(&master, 2, FAILOVER * 3, |_, _| Vec::new()).await);
     let redlock = connect(address(&sentinels)).await;
 
-    let [warning] = warnings(&redlock).await;
+    let (strangers, two) = ("do not all know each other", "only two Sentinels");
+    let [warning, ..] = warnings(&redlock, ["considers the master", strangers, two, NO_REPLICA]).await;
     assert_eq!(named(&warning, &sentinels), [true, false], "{warning}");
-    assert!(
-        warning.what().contains(&master.address()) && warning.advice().contains("auth-pass"),
-        "{warning:?}"
-    );
+    assert!(warning.what().contains(&master.address()), "{warning}");
 
     sentinels[0].type_in::<()>("SENTINEL SET mymaster auth-pass admin").await.expect("an operator");
-    let [] = warnings(&redlock).await;
+    warnings(&redlock, [strangers, two, NO_REPLICA]).await;
 }
 
 #[tokio::test]
@@ -66,7 +53,7 @@ async fn sentinel_is_not_blamed_for_a_silent_master() {
     master.pause();
     until("a closed connection", async || {
         let diagnosis = redlock.diagnose().await;
-        assert!(!format!("{diagnosis:#}").contains("auth-pass"), "{diagnosis:#}");
+        assert!(!format!("{diagnosis:#}").contains("considers the master"), "{diagnosis:#}");
         diagnosis.nodes()[0].master().is_none()
     })
     .await;
@@ -79,7 +66,8 @@ async fn sentinel_with_another_address_of_the_master_is_named() {
     let sentinels =
         join_all([sentinel(master.port(), "1"), sentinel(alias.port(), "2"), sentinel(master.port(), "3")])
             .await;
-    let [warning] = warnings(&connect(address(&sentinels)).await).await;
+    let redlock = connect(address(&sentinels)).await;
+    let [warning, _] = warnings(&redlock, ["the majority names", NO_REPLICA]).await;
     assert_eq!(named(&warning, &sentinels), [false, true, false], "{warning}");
     assert!(
         warning.what().contains(&master.address()) && warning.what().contains(&alias.address()),
@@ -91,9 +79,9 @@ async fn sentinel_with_another_address_of_the_master_is_named() {
 async fn sentinels_with_one_id_are_named_with_and_without_a_majority() {
     let master = Server::start().await;
     let sentinels = join_all(["1", "1", "2"].map(|id| sentinel(master.port(), id))).await;
-    let [warning] = warnings(&connect(address(&sentinels)).await).await;
+    let redlock = connect(address(&sentinels)).await;
+    let [warning, _] = warnings(&redlock, ["same id", NO_REPLICA]).await;
     assert_eq!(named(&warning, &sentinels), [true, true, false], "{warning}");
-    assert!(warning.what().contains("the same id") && warning.advice().contains("myid"), "{warning:?}");
 
     sentinels[2].process.kill();
     let error = builder(address(&sentinels)).connect().await.expect_err("the two count as one");
@@ -109,5 +97,5 @@ async fn failover_leaves_no_warning() {
     watched.fail_over().await;
     let promoted = watched.replica.address();
     until("the new master", async || redlock.diagnose().await.nodes()[0].master() == Some(&promoted)).await;
-    let [] = warnings(&redlock).await;
+    warnings(&redlock, []).await;
 }

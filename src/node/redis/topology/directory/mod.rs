@@ -12,6 +12,7 @@ use redis::{Pipeline, ServerError, Value as Wire};
 use tokio::time::sleep;
 
 use super::cluster::{SlotMap, moved_to};
+use crate::node::facts::SentinelGroup;
 use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
 use crate::node::redis::address::sentinels::{ListedSentinels, SentinelView};
 use crate::node::redis::address::target::{Directory, Target};
@@ -89,6 +90,8 @@ struct Answer {
     master: Address,
     /// This Sentinel considers the master down. Only for diagnostics.
     is_master_down: bool,
+    /// Only for diagnostics, and empty in a cluster.
+    sentinels: SentinelGroup,
     /// Whether the answer counts as a confirmation. In a cluster, only those of other masters do.
     can_confirm: bool,
     /// For how long this Sentinel has named this master. Zero during a failover. In a cluster, the master
@@ -112,6 +115,7 @@ impl Answer {
             master: self.master.to_string(),
             is_master_down: self.is_master_down,
             peers,
+            group: self.sentinels.clone(),
         }
     }
 }
@@ -179,7 +183,8 @@ impl Group {
         if let Lookup::Name(master) = &self.lookup
             && server.is_configured
         {
-            self.listed.record(&server.address, answer.as_ref().ok().map(Answer::view));
+            self.listed
+                .record(&server.address, answer.as_ref().map(Answer::view).map_err(HandshakeError::reason));
             master.reported.send_replace(self.listed.clone());
         }
         let is_needed = match answer {
@@ -407,6 +412,7 @@ async fn ask_member(
     }
     *known = others.iter().cloned().chain([(master.id.clone(), master.address.clone())]).collect();
     drop(known);
+    *lock(&part.others_have_replicas) = map.has_replica_of_other_than(master);
     let answer = Answer {
         asked_at,
         id: asked.to_string(),
@@ -414,6 +420,7 @@ async fn ask_member(
             || asked != master.address && masters.iter().any(|master| master.address == asked),
         master: master.address.clone(),
         is_master_down: false,
+        sentinels: SentinelGroup::default(),
         age: SETTLED,
         doubt: "",
         epoch: 0,
@@ -468,6 +475,7 @@ fn refused_discovery(error: &ServerError) -> HandshakeError {
 /// | `num-other-sentinels` | Includes dead ones until `SENTINEL RESET`. 0 after a start without a saved configuration, until the others send a message: every 2 s. |
 /// | `quorum` | A setting. The group cannot be smaller, or it could never replace a master. |
 /// | `SENTINELS`: `runid`, `ip`, `port` | As the other Sentinel announced itself, even if it is dead. `port` is 0 if the address is known to be wrong. |
+/// | `SENTINELS`: `flags` | `s_down` as for the master, so also if the other Sentinel rejects the login of this one. |
 async fn ask_sentinel(
     connection: &mut Connection,
     name: &str,
@@ -490,20 +498,23 @@ async fn ask_sentinel(
     let told = |name| field(&replies[1], name).ok_or(MALFORMED);
     let flags = told("flags")?;
     let (age, doubt) = age_of_master(&flags, told("role-reported-time")?.parse()?);
-    let others: usize = told("num-other-sentinels")?.parse()?;
+    let size = told("num-other-sentinels")?.parse::<usize>()?.saturating_add(1);
+    let quorum: usize = told("quorum")?.parse()?;
+    let peers = replies[2].as_sequence().unwrap_or_default();
     Ok(Answer {
         asked_at,
         id: redis::from_redis_value_ref(&replies[0])?,
         master: Address { host: told("ip")?, port: told("port")?.parse()? },
         is_master_down: flags.contains("s_down"),
+        sentinels: SentinelGroup { size, quorum, down: peers.iter().filter_map(down_peer).collect() },
         can_confirm: true,
         age,
         doubt,
         epoch: told("config-epoch")?.parse()?,
-        group_size: told("quorum")?.parse::<usize>()?.max(others.saturating_add(1)),
+        group_size: quorum.max(size),
         others: match refusal(&replies[2]) {
             Some(error) => Err(error.reason().to_owned()),
-            None => Ok(replies[2].as_sequence().unwrap_or_default().iter().filter_map(other).collect()),
+            None => Ok(peers.iter().filter_map(other).collect()),
         },
     })
 }
@@ -524,6 +535,13 @@ fn age_of_master(flags: &str, role_reported_millis: i64) -> (Duration, &'static 
 fn other(sentinel: &Wire) -> Option<(String, Address)> {
     let port = field(sentinel, "port")?.parse().ok().filter(|port| *port > 0)?;
     Some((field(sentinel, "runid")?, Address { host: field(sentinel, "ip")?, port }))
+}
+
+/// Returns the id and the address of another Sentinel if it is considered down. One with port 0 still counts.
+fn down_peer(sentinel: &Wire) -> Option<(String, String)> {
+    field(sentinel, "flags").filter(|flags| flags.contains("s_down"))?;
+    let address = Address { host: field(sentinel, "ip")?, port: field(sentinel, "port")?.parse().ok()? };
+    Some((field(sentinel, "runid")?, address.to_string()))
 }
 
 #[cfg(test)]
