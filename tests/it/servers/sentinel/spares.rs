@@ -80,7 +80,8 @@ async fn sentinels_that_reject_each_other_are_named() {
     let redlock = connect(watched.address() + "&sentinel_username=client").await;
     warnings(&redlock, []).await;
     type_in_all(&watched.sentinels, "ACL SETUSER default -ping").await;
-    for warning in warnings(&redlock, ["considers peers down"; 3]).await {
+    for warning in warnings(&redlock, ["(1 of 3 available, 2 needed)"; 3]).await {
+        assert!(warning.what().contains("considers peers down"), "{warning}");
         let names = |sentinel: &Sentinel| warning.what().contains(&sentinel.address());
         assert!(watched.sentinels.iter().all(names), "{warning}");
     }
