@@ -47,10 +47,8 @@ pub(crate) struct SentinelFacts {
     /// Their number. Addresses with the same id count as one.
     pub listed: usize,
     pub opinions: Vec<SentinelOpinion>,
-    /// The address of each one whose last poll has failed, and the reason.
+    /// The address of each one whose last poll has failed, or whose first has not ended, and the reason.
     pub silent: Vec<(String, String)>,
-    /// The addresses of those that have neither answered nor failed yet. They may hang, or only be distant.
-    pub unheard: Vec<String>,
 }
 
 /// What one Sentinel says about its master and its group. `sentinel` and `master` are addresses.

@@ -8,9 +8,8 @@ use std::collections::BTreeSet;
 
 use crate::node::facts::{SentinelFacts, SentinelOpinion, ServerInfo};
 
-pub(super) const SENTINEL_ADVICE: &str = "this is normal while a Sentinel restarts. If it lasts, a failover \
-    may not happen, and the next failure of a Sentinel can stop all locks on this node: see \
-    docs/sentinel.md#warnings";
+pub(super) const SENTINEL_ADVICE: &str = "if this lasts, a failover may not happen, and the next failure of a \
+    Sentinel can stop all locks on this node: see docs/sentinel.md#warnings";
 
 pub(super) const REPLICA_ADVICE: &str = "this is normal for a moment after a failover or a restart. If it \
     lasts, a failure of the master stops all locks on this node: see docs/sentinel.md#warnings";
@@ -78,9 +77,10 @@ pub(super) fn of_sentinels(sentinels: &SentinelFacts) -> Vec<String> {
 }
 
 fn not_answering(sentinels: &SentinelFacts) -> impl Iterator<Item = String> {
-    let silent = sentinels.silent.iter().map(|(sentinel, reason)| (sentinel, reason.as_str()));
-    let unheard = sentinels.unheard.iter().map(|sentinel| (sentinel, "no reply yet"));
-    silent.chain(unheard).map(|(sentinel, reason)| format!("Sentinel {sentinel} does not answer ({reason})"))
+    sentinels
+        .silent
+        .iter()
+        .map(|(sentinel, reason)| format!("Sentinel {sentinel} does not answer ({reason})"))
 }
 
 /// Names the Sentinels that others consider down, except for those that [`not_answering`] names.
@@ -101,10 +101,8 @@ fn considered_down(sentinels: &SentinelFacts) -> Vec<String> {
             ));
         }
         // A listed host name cannot be compared with an announced IP address, so the numbers decide first.
-        let absent: Vec<_> =
-            sentinels.silent.iter().map(|(address, _)| address).chain(&sentinels.unheard).collect();
-        if gone.len() > absent.len() {
-            gone.retain(|address| absent.iter().all(|listed| listed != address));
+        if gone.len() > sentinels.silent.len() {
+            gone.retain(|address| sentinels.silent.iter().all(|(listed, _)| listed != address));
             causes.push(format!("Sentinel {sentinel} still counts peers that are down: {}", gone.join(", ")));
         }
     }

@@ -12,6 +12,7 @@ use super::context::NodeContext;
 use super::mailbox::Mailbox;
 use super::pipeline::NodeRequest;
 use super::state::ConnectionState;
+use super::timeouts::DEFAULT_CONNECT;
 use super::topology::{cluster, discovery};
 use super::{codec, info};
 use crate::node::facts::{Facts, Missing, Peer, ServerInfo};
@@ -66,8 +67,9 @@ pub(super) async fn of_peer(
     let (info, config) = (ask(redis::cmd("INFO")), ask(info::persistence()));
     let tests = try_join_all(lock_tests(unused).map(ask));
     let replies = async { Ok((info.await?, config.await?, tests.await?)) };
-    let (replies, sentinels) =
-        join(timeout(patience, replies), discovery::sentinel_facts(target, node.timeouts.node)).await;
+    // A Sentinel that has not answered by then counts as silent, so a distant one needs time to connect.
+    let sentinels = discovery::sentinel_facts(target, node.timeouts.quorum.max(DEFAULT_CONNECT));
+    let (replies, sentinels) = join(timeout(patience, replies), sentinels).await;
     let (info, refusal) = match replies {
         Err(_) => (Err(Unknown::Timeout), None),
         Ok(Err(oneshot::error::RecvError { .. })) => (Err(Unknown::ConnectionLost), None),

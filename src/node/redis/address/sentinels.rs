@@ -73,7 +73,7 @@ impl ListedSentinels {
         };
         for (sentinel, state) in self.0.clone() {
             match state {
-                State::Unheard => facts.unheard.push(sentinel),
+                State::Unheard => facts.silent.push((sentinel, "no reply yet".to_owned())),
                 State::Silent(reason) => facts.silent.push((sentinel, reason)),
                 State::Answered(SentinelView { id, master, is_master_down, group, .. }) => {
                     facts.opinions.push(SentinelOpinion { sentinel, id, master, is_master_down, group });

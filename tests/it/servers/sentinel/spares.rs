@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use harness::proxy::{Direction, Proxy};
 use harness::sentinels::{Sentinel, Watched, address};
 use harness::{PROMPT, Server, until};
 
@@ -58,6 +59,17 @@ async fn hung_sentinel_with_a_host_name_is_not_taken_for_a_former_one() {
     let diagnosis = redlock.diagnose().await.to_string();
     assert!(diagnosis.contains(&hung) && !diagnosis.contains("still counts"), "{diagnosis}");
     warnings(&redlock, [&hung]).await;
+}
+
+/// The other Sentinels still reach it, and `redlock status` asks only once.
+#[tokio::test]
+async fn sentinel_that_only_the_client_cannot_reach_is_named_at_once() {
+    let watched = Watched::start(3, PROMPT).await;
+    let proxy = Proxy::before(watched.sentinels[2].port()).await;
+    proxy.hold(Direction::BOTH);
+    let redlock = connect(watched.address().replace(&watched.sentinels[2].address(), &proxy.address())).await;
+    let diagnosis = redlock.diagnose().await.to_string();
+    assert!(diagnosis.contains(&format!("Sentinel {} does not answer", proxy.address())), "{diagnosis}");
 }
 
 #[tokio::test]
