@@ -57,7 +57,7 @@ impl ActiveClaim {
         let inner_locks = std::mem::take(&mut lock(&self.state).inner_locks);
         for inner in inner_locks.iter().filter_map(Weak::upgrade) {
             // A task of that lock may not be cancelled yet.
-            lock(&inner.state).release_at = None;
+            lock(&inner.state).release_at = Some(inner.now());
             inner.release_inner_locks();
             inner.begin_release();
         }
