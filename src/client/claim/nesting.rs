@@ -1,7 +1,7 @@
 //! The release of a lock inside work that the loss of another lock has cancelled. It waits for the end of the
 //! margin of that outer lock, or for its release.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::claim::ActiveClaim;
@@ -37,7 +37,12 @@ impl ActiveClaim {
         if phase == Phase::Over {
             return self.begin_release();
         }
-        lock(&outer.state).inner_locks.push(Arc::downgrade(self));
+        let inner = Arc::downgrade(self);
+        lock(&outer.state).inner_releases.push(Box::new(move || {
+            if let Some(inner) = inner.upgrade() {
+                inner.release_early();
+            }
+        }));
         // If the runtime ends first, the registry must not keep the claim, and with it the client.
         let leave = OnDrop::new({
             let active = self.clone();
@@ -54,13 +59,17 @@ impl ActiveClaim {
     /// The holder gives up the rest of its margin. Call it before the release of this lock, so that the next
     /// holder finds the inner ones free.
     pub(crate) fn release_inner_locks(&self) {
-        let inner_locks = std::mem::take(&mut lock(&self.state).inner_locks);
-        for inner in inner_locks.iter().filter_map(Weak::upgrade) {
-            // A task of that lock may not be cancelled yet.
-            lock(&inner.state).release_at = Some(inner.now());
-            inner.release_inner_locks();
-            inner.begin_release();
+        let releases = std::mem::take(&mut lock(&self.state).inner_releases);
+        for release in releases {
+            release();
         }
+    }
+
+    fn release_early(self: &Arc<Self>) {
+        // A task of this lock may not be cancelled yet.
+        lock(&self.state).release_at = Some(self.now());
+        self.release_inner_locks();
+        self.begin_release();
     }
 
     /// Until when this lock protects the requests of work that is cancelled now.

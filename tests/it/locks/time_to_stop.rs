@@ -419,3 +419,22 @@ async fn blocking_run_after_a_loss_keeps_its_keys() {
         assert!(cluster.servers[0].expiry(&format!("redlock:{name}")).await.is_some(), "{name}");
     }
 }
+
+/// Another future of the task can use up the budget that tokio gives to each poll.
+/// Guarantee: Reported loss
+#[tokio::test(start_paused = true)]
+async fn work_in_a_task_without_budget_is_not_polled_after_a_loss() {
+    let redlock = MemoryNodes::new(1).redlock();
+    let guard = redlock.mutex("a").await.expect("free");
+    let work = std::future::poll_fn(|_| {
+        assert!(!guard.is_lost(), "the work is polled after the loss");
+        std::task::Poll::<()>::Pending
+    });
+    let mut call = std::pin::pin!(guard.run_until_lost(work));
+    assert!(futures::poll!(&mut call).is_pending());
+    redlock.shutdown(Duration::ZERO).await;
+    while tokio::task::coop::has_budget_remaining() {
+        tokio::task::coop::consume_budget().await;
+    }
+    call.await.expect_err("lost");
+}
