@@ -38,11 +38,18 @@ impl ActiveClaim {
             return self.begin_release();
         }
         let inner = Arc::downgrade(self);
-        lock(&outer.state).inner_releases.push(Box::new(move || {
+        let mut outer_state = lock(&outer.state);
+        let Some(releases) = &mut outer_state.inner_releases else {
+            // Another thread has released the outer lock during the drop of the work.
+            drop(outer_state);
+            return self.release_early();
+        };
+        releases.push(Box::new(move || {
             if let Some(inner) = inner.upgrade() {
                 inner.release_early();
             }
         }));
+        drop(outer_state);
         // If the runtime ends first, the registry must not keep the claim, and with it the client.
         let leave = OnDrop::new({
             let active = self.clone();
@@ -59,8 +66,8 @@ impl ActiveClaim {
     /// The holder gives up the rest of its margin. Call it before the release of this lock, so that the next
     /// holder finds the inner ones free.
     pub(crate) fn release_inner_locks(&self) {
-        let releases = std::mem::take(&mut lock(&self.state).inner_releases);
-        for release in releases {
+        let releases = lock(&self.state).inner_releases.take();
+        for release in releases.into_iter().flatten() {
             release();
         }
     }

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use harness::{Cluster, LONG_TTL, promptly};
 use redlock_quorum::testing::{MemoryNodes, Partition};
-use redlock_quorum::{AnyLock, Election, LockHandle, LossCause, Once, OnceJob, Redlock, RunError};
+use redlock_quorum::{AnyLock, Election, Guard, LockHandle, LossCause, Once, OnceJob, Redlock, RunError};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -391,6 +391,31 @@ async fn release_of_the_lost_lock_also_frees_the_inner_ones() {
         sleep(ms(1)).await;
         nodes.assert_nothing_left();
     }
+}
+
+/// Another thread can release the outer lock at this point, before the inner guard is dropped.
+#[tokio::test(start_paused = true)]
+async fn release_during_the_drop_of_the_work_also_frees_the_inner_lock() {
+    struct ReleaseOnDrop(Option<Guard>);
+
+    impl Drop for ReleaseOnDrop {
+        fn drop(&mut self) {
+            self.0.take().expect("dropped once").release().now_or_never();
+        }
+    }
+
+    let nodes = MemoryNodes::new(3);
+    let worker = nodes.redlock();
+    let outer = worker.mutex("outer").hold_at_most(secs(3)).margin(MARGIN).await.expect("free");
+    let handle = outer.handle();
+    let work = async {
+        let _inner = worker.mutex("inner").await.expect("free");
+        let _outer = ReleaseOnDrop(Some(outer));
+        pending::<()>().await;
+    };
+    handle.run_until_lost(work).await.expect_err("lost");
+    sleep(ms(1)).await;
+    nodes.assert_nothing_left();
 }
 
 /// The inner guard is dropped last, so the time of the earlier drops must count.
