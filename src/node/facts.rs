@@ -37,6 +37,16 @@ impl Facts {
     }
 }
 
+/// How long a diagnosis waits for a Sentinel that has not replied yet. After that, it counts as silent.
+#[derive(Clone, Copy)]
+pub(crate) enum SentinelWait {
+    /// One node timeout. A distant Sentinel can miss it, so warnings about spares can be false.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    Short,
+    /// Long enough for a distant Sentinel to connect.
+    Long,
+}
+
 /// What the Sentinels in the address of a node last reported. Empty for a node without Sentinels.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SentinelFacts {
