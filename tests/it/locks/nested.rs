@@ -9,7 +9,9 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use harness::{Cluster, LONG_TTL, promptly};
 use redlock_quorum::testing::{MemoryNodes, Partition};
-use redlock_quorum::{AnyLock, Election, Guard, LockHandle, LossCause, Once, OnceJob, Redlock, RunError};
+use redlock_quorum::{
+    AnyLock, Election, Guard, LockHandle, LossCause, Once, OnceJob, Redlock, Renewal, RunError,
+};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -393,6 +395,26 @@ async fn release_of_the_lost_lock_also_frees_the_inner_ones() {
     }
 }
 
+/// A lock that cancels its own work cannot tell whether that work has stopped.
+#[tokio::test(start_paused = true)]
+async fn resign_after_a_shutdown_frees_only_bare_inner_guards() {
+    for kind in [BareGuard, UntilLost, Run, RunToEnd, Job] {
+        let nodes = MemoryNodes::like_production(3, 1);
+        let worker = nodes.redlock();
+        let leadership = worker.election("outer").campaign().await.expect("free");
+        let work = leadership.run_until_lost(Lock::new(&worker, kind, "inner").hold(kind, pending()));
+        let (result, left) = tokio::join!(work, sleep(secs(1)).then(|()| worker.shutdown(secs(1))));
+        assert!(result.is_err() && left.len() == 2, "{kind:?}: {left:?}");
+        let inner_keys =
+            || (0..3).flat_map(|node| nodes.keys(node)).filter(|key| key.contains("inner")).count();
+        sleep(secs(4)).await;
+        assert_eq!(inner_keys(), 3, "{kind:?}");
+        leadership.resign().await.expect("the keys have stayed");
+        sleep(ms(100)).await;
+        assert_eq!(inner_keys(), if kind == BareGuard { 0 } else { 3 }, "{kind:?}");
+    }
+}
+
 /// Another thread can release the outer lock at this point, before the inner guard is dropped.
 #[tokio::test(start_paused = true)]
 async fn release_during_the_drop_of_the_work_also_frees_the_inner_lock() {
@@ -472,12 +494,51 @@ async fn shorter_shutdown_returns_the_key_of_an_inner_lock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn shutdown_ignores_an_inner_lock_once_it_has_expired() {
+    // The work is cancelled after 1 s, the inner lock expires after 2 s, and the margin ends after 3 s.
+    for pause in [Duration::ZERO, ms(1_500)] {
+        let (start, nodes) = (Instant::now(), MemoryNodes::new(3));
+        let worker = nodes.redlock();
+        cancel_with(&worker, worker.mutex("inner").ttl(secs(2)).renewal(Renewal::Never)).await;
+        sleep(pause).await;
+        assert_eq!(worker.shutdown(ms(1_200)).await, [""; 0]);
+        let expected = secs(2).max(secs(1) + pause);
+        assert!((expected - ms(50)..=expected).contains(&start.elapsed()), "{:?}", start.elapsed());
+        assert_eq!(nodes.keys(0), ["redlock:outer"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ignores_an_inner_lock_that_expired_in_the_work() {
+    let worker = MemoryNodes::new(3).redlock();
+    cancel_with(&worker, worker.mutex("inner").ttl(ms(500)).renewal(Renewal::Never)).await;
+    assert_eq!(worker.shutdown(Duration::ZERO).await, [""; 0]);
+}
+
+/// The validity has ended, but the last key and a node that cannot vote yet still deny a majority.
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn last_key_of_an_inner_lock_stays_for_the_margin() {
+    let nodes = MemoryNodes::like_production(3, 1);
+    let worker = nodes.redlock();
+    let lose_keys = sleep(ms(500)).map(|()| {
+        nodes.evict(1, "inner");
+        nodes.restart_empty(2);
+    });
+    tokio::join!(cancel_with(&worker, worker.mutex("inner")), lose_keys);
+    let (stopped_at, next) = (Instant::now(), waiter(&nodes.redlock(), Run));
+    assert_eq!(worker.shutdown(ms(500)).await, ["redlock:inner"]);
+    let gap = next.await.expect("no panic").expect("no job") - stopped_at;
+    assert!(just_after(MARGIN).contains(&gap), "{gap:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_leaves_an_inner_guard_even_without_a_margin() {
     let nodes = MemoryNodes::new(1);
     let worker = nodes.redlock();
     let (Work { began, finish: _finish, stopped }, work) = work();
     let inner = Lock::new(&worker, BareGuard, "inner").hold(BareGuard, work);
-    tokio::spawn(worker.mutex("outer").renewal(redlock_quorum::Renewal::Never).run(|_| inner));
+    tokio::spawn(worker.mutex("outer").renewal(Renewal::Never).run(|_| inner));
     began.await.expect("both locks are free");
     assert_eq!(worker.shutdown(ms(100)).await.len(), 2);
     stopped.await.expect_err("nothing is sent");
@@ -555,6 +616,53 @@ async fn gap_inside(outer_margin: Duration, middle_margin: Duration) -> Duration
 #[tokio::test(start_paused = true)]
 async fn longer_margin_counts_if_two_locks_are_lost_together() {
     assert_eq!([gap_inside(MARGIN, ms(100)).await, gap_inside(ms(100), MARGIN).await], [MARGIN; 2]);
+}
+
+/// The guard is dropped after the work of the middle lock, which is lost, too.
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn guard_beside_a_lost_lock_stays_for_the_outer_margin() {
+    for middle_margin in [ms(100), secs(4)] {
+        let nodes = MemoryNodes::new(1);
+        let worker = nodes.redlock();
+        let lock = |name, margin| worker.mutex(name).margin(margin).hold_at_most(secs(3) + margin);
+        let work = async |_| {
+            let _guard = worker.mutex("inner").await.expect("free");
+            lock("middle", middle_margin).run(|_| pending::<()>()).await
+        };
+        lock("outer", MARGIN).run(work).await.expect_err("lost");
+        let stopped_at = Instant::now();
+        let gap = waiter(&nodes.redlock(), Run).await.expect("no panic").expect("no job") - stopped_at;
+        assert_eq!(gap, MARGIN, "beside a margin of {middle_margin:?}");
+    }
+}
+
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn each_key_of_an_inner_set_stays_for_the_margin() {
+    let nodes = MemoryNodes::new(1);
+    let worker = nodes.redlock();
+    cancel_with(&worker, worker.mutex_all(["a", "b", "c"])).await;
+    sleep(MARGIN - ms(10)).await;
+    assert_eq!(nodes.keys(0), ["redlock:a", "redlock:b", "redlock:c", "redlock:outer"]);
+    sleep(ms(20)).await;
+    assert!(nodes.keys(0).iter().all(|key| key == "redlock:outer"), "{:?}", nodes.keys(0));
+}
+
+/// The next holder of the deleted lock can start at once, although the other lock has a margin left.
+#[tokio::test(start_paused = true)]
+async fn shortest_margin_counts_if_an_outer_set_loses_two_locks() {
+    let nodes = MemoryNodes::like_production(3, 1);
+    let worker = nodes.redlock();
+    let outer = worker.mutex_all(["a", "b"]).hold_at_most(secs(3)).margin(MARGIN).await.expect("free");
+    let mut work = Box::pin(outer.run_until_lost(worker.mutex("inner").run(|_| pending::<()>())));
+    timeout(ms(500), &mut work).await.expect_err("the work runs");
+    nodes.lose("b");
+    sleep(secs(1)).await;
+    assert!(nodes.keys(0).contains(&"redlock:inner".to_owned()));
+    work.await.expect_err("lost");
+    sleep(ms(10)).await;
+    assert_eq!(nodes.keys(0), ["redlock:a"]);
 }
 
 #[tokio::test(start_paused = true)]
