@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use harness::{Cluster, FOREIGN, LONG_TTL, Server, promptly, until};
-use redlock_quorum::{ExtendError, Guard, Redlock, ReleaseError, Renewal};
+use redlock_quorum::{ExtendError, Guard, LossCause, Redlock, ReleaseError, Renewal};
 
 use crate::common::HOUR;
 
@@ -86,6 +86,31 @@ async fn force_release_is_reported_to_the_holder() {
     let others = promptly(other.mutex("job").acquire()).await.expect("free");
     assert!(matches!(promptly(guard.release()).await, Err(ReleaseError::TakenOver(_))));
     promptly(others.release()).await.expect("the lock was held");
+}
+
+/// A server does not report a change to the connection that has made it.
+#[tokio::test]
+async fn force_release_by_the_own_client_is_reported_to_the_holder() {
+    for (nodes, renewal) in [(1, Renewal::WhileHeld), (3, Renewal::WhileHeld), (3, Renewal::Never)] {
+        let scene = Scene::over(nodes).await;
+        let guard = scene.held(renewal).await;
+        promptly(scene.redlock.mutex("job").force_release()).await.expect("all nodes answer");
+        promptly(guard.lost()).await;
+        assert_eq!(guard.loss_cause(), Some(LossCause::KeysGone));
+    }
+}
+
+#[tokio::test]
+async fn force_release_of_another_lock_triggers_no_check() {
+    let scene = Scene::over(1).await;
+    let guard = scene.held(Renewal::WhileHeld).await;
+    let before = scene.questions().await;
+    for _ in 0..2 {
+        promptly(scene.redlock.mutex("other").force_release()).await.expect("the node answers");
+    }
+    // A check after the first deletion would have been sent before the second one.
+    assert_eq!(scene.questions().await, before + 2);
+    assert!(guard.is_valid());
 }
 
 #[tokio::test]

@@ -92,12 +92,12 @@ async fn nodes_restarted_empty_vote_early_only_for_a_new_client() {
 async fn holder_on_nodes_like_production_learns_at_once_that_its_keys_are_deleted() {
     let nodes = MemoryNodes::like_production(3, 1);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
-    for delete in [0, 1] {
+    for operator in [None, Some(&theirs), Some(&ours)] {
         let guard = ours.mutex("a").acquire().await.expect("free");
         sleep(secs(1)).await;
-        match delete {
-            0 => nodes.lose("a"),
-            _ => _ = theirs.mutex("a").force_release().await.expect("answered"),
+        match operator {
+            None => nodes.lose("a"),
+            Some(operator) => _ = operator.mutex("a").force_release().await.expect("answered"),
         }
         timeout(ms(10), guard.lost()).await.expect("not only at the next renewal");
     }
