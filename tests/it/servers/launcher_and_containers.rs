@@ -190,6 +190,28 @@ async fn launched_cluster_replaces_a_killed_master() {
     drop(promptly(redlock.mutex("job").acquire()).await.expect("two nodes can vote"));
 }
 
+/// The master's replica is killed, too, so that no failover can help.
+#[tokio::test]
+async fn launched_cluster_grants_locks_without_one_master() {
+    let (launched, address) = Launched::start("--cluster");
+    let redlock = promptly(builder(&[address]).ttl(SHORT_TTL).max_ttl(SHORT_TTL).connect()).await;
+    let redlock = redlock.expect("all nodes are reachable");
+    drop(promptly(redlock.mutex("before").acquire()).await.expect("free"));
+    let ask = |node: u16, line: &str| {
+        let port = (launched.port + node - 1).to_string();
+        let output = Command::new("redis-cli").args(["-p", &port]).args(line.split(' ')).output();
+        String::from_utf8(output.expect("redis-cli").stdout).expect("text")
+    };
+    let follows_first = format!("master_port:{}", launched.port);
+    let replica = (4..=6).find(|node| ask(*node, "INFO replication").contains(&follows_first));
+
+    launched.done(&["kill", &replica.expect("a replica").to_string()]);
+    launched.done(&["kill", "1"]);
+    let misses_slots = |node| !ask(node, "CLUSTER INFO").contains("cluster_slots_fail:0");
+    until("the other masters notice the failure", async || misses_slots(2) && misses_slots(3)).await;
+    drop(promptly(redlock.mutex("after").acquire()).await.expect("two nodes can vote"));
+}
+
 /// A copy of the folder `server`, beside an empty folder for the data. `rules` are added to the last line of `users.acl`.
 fn copied_settings(rules: &str) -> Directory {
     let directory = Directory::new();
