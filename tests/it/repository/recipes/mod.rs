@@ -13,6 +13,7 @@ fn tested_recipes_are_the_displayed_code() {
     let page = crate::repository::tidy::read("docs/recipes.md");
     for code in [
         include_str!("hourly.rs"),
+        include_str!("nested.rs"),
         include_str!("mark.rs"),
         include_str!("pay.rs"),
         include_str!("migrate.rs"),
@@ -65,6 +66,77 @@ mod hourly_job {
         };
         every_hour(&there, send).await.expect("the job succeeds");
         assert!(is_sent);
+    }
+}
+
+mod nested_locks {
+    use std::future::pending;
+
+    use redlock_quorum::testing::{MemoryNodes, Partition};
+    use tokio::time::sleep;
+
+    use crate::common::{ms, secs};
+
+    include!("nested.rs");
+
+    /// Calls the recipe, which must succeed. Returns whether it has done the work.
+    async fn imports(redlock: &Redlock) -> bool {
+        let mut is_done = false;
+        let work = async || {
+            is_done = true;
+            Ok(())
+        };
+        import(redlock, "monday", work).await.expect("the locks become free");
+        is_done
+    }
+
+    /// The first machine gets the ledger late, so that lock outlasts the lock of its job.
+    #[tokio::test(start_paused = true)]
+    async fn work_is_done_after_a_crash_or_a_short_shutdown() {
+        for crashes in [true, false] {
+            let nodes = MemoryNodes::like_production(3, 1);
+            let (first, second) = (nodes.redlock(), nodes.redlock());
+            nodes.hold("ledger", secs(1));
+            let stop = async {
+                sleep(ms(2_500)).await;
+                if crashes {
+                    nodes.partition(&first, 0..3, Partition::CommandsLost);
+                } else {
+                    assert_eq!(first.shutdown(ms(100)).await.len(), 2);
+                }
+                imports(&second).await
+            };
+            let (stopped, is_done) = tokio::join!(import(&first, "monday", async || pending().await), stop);
+            assert!(stopped.is_err() && is_done, "crashes: {crashes}");
+            assert!(!imports(&second).await, "the job is recorded");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_runs_the_import_in_a_spawned_task() {
+        let redlock = MemoryNodes::new(3).redlock();
+        let lead = async move {
+            let election = redlock.election("importer");
+            election.run(async |_leader| import(&redlock, "monday", async || Ok(())).await).await
+        };
+        tokio::spawn(lead).await.expect("no panic").expect("elected").expect("imported");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_work_is_reported_and_not_recorded() {
+        let redlock = MemoryNodes::new(3).redlock();
+        let failed = import(&redlock, "monday", async || Err("no database".into())).await;
+        assert_eq!(failed.expect_err("the work has failed").to_string(), "no database");
+        assert!(imports(&redlock).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timeout_of_the_inner_lock_is_reported_and_not_recorded() {
+        let redlock = MemoryNodes::new(3).redlock();
+        let guard = redlock.mutex("ledger").await.expect("free");
+        import(&redlock, "monday", async || Ok(())).await.expect_err("the ledger is held");
+        drop(guard);
+        assert!(imports(&redlock).await);
     }
 }
 
