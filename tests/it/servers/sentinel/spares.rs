@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use harness::proxy::{Direction, Proxy};
 use harness::sentinels::{Sentinel, Watched, address};
-use harness::{PROMPT, Server, until};
+use harness::{PROMPT, SHORT_TTL, Server, until};
 
-use super::{connect, warnings};
+use super::{connect, connect_with_ttl, warnings};
 
 /// Long enough that a busy machine causes no failover.
 const DOWN_AFTER: Duration = Duration::from_secs(5);
@@ -70,6 +70,25 @@ async fn sentinel_that_only_the_client_cannot_reach_is_named_at_once() {
     let redlock = connect(watched.address().replace(&watched.sentinels[2].address(), &proxy.address())).await;
     let diagnosis = redlock.diagnose().await.to_string();
     assert!(diagnosis.contains(&format!("Sentinel {} does not answer", proxy.address())), "{diagnosis}");
+}
+
+/// Its first reply comes after the node timeout. A busy machine can delay it even beyond the long wait.
+#[tokio::test]
+async fn late_sentinel_is_not_taken_for_a_silent_one() {
+    let watched = Watched::start(3, PROMPT).await;
+    until("a new client counts three Sentinels", async || {
+        let proxy = Proxy::before(watched.sentinels[2].port()).await;
+        proxy.hold(Direction::BOTH);
+        let address = watched.address().replace(&watched.sentinels[2].address(), &proxy.address());
+        let redlock = connect_with_ttl(address, SHORT_TTL).await;
+        let reply_late = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            proxy.release(Direction::BOTH);
+        };
+        let (diagnosis, ()) = tokio::join!(redlock.diagnose(), reply_late);
+        !diagnosis.to_string().contains("does not answer")
+    })
+    .await;
 }
 
 #[tokio::test]
