@@ -87,3 +87,17 @@ async fn hand_over_takes_two_round_trips_to_the_fastest_quorum() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn hand_over_within_a_client_takes_one_round_trip() {
+    in_each_case(async |[lock, _]| {
+        let guard = lock.acquire().await.expect("free");
+        let next = tokio::spawn(lock.acquire());
+        sleep(HOLD).await;
+        let released_at = Instant::now();
+        drop(guard);
+        let _guard = next.await.expect("no panic").expect("handed over");
+        assert_eq!(released_at.elapsed(), ROUND_TRIP);
+    })
+    .await;
+}
