@@ -131,7 +131,7 @@ pub(crate) fn next_tick() -> u128 {
 }
 
 /// The group of a process that is just being removed is -1.
-fn parse_id(text: &str) -> Option<Pid> {
+pub(crate) fn parse_id(text: &str) -> Option<Pid> {
     text.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw)
 }
 
