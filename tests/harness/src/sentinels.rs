@@ -43,7 +43,7 @@ impl Watched {
 
     /// Waits until each Sentinel knows the others and the replica. A Sentinel reads the replicas every 10 s, and on a busy machine
     /// it loses its connections, which it replaces only every 15 s.
-    async fn is_known(&self) {
+    pub async fn is_known(&self) {
         for sentinel in &self.sentinels {
             until_within(PROMPT * 3, "the Sentinel knows the others and the replica", async || {
                 let known =

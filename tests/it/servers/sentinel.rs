@@ -1,6 +1,7 @@
 //! A master and its replica as one node. Real Sentinels replace the master while a lock is held.
 
 mod mistakes;
+mod permissions;
 mod spares;
 
 use std::collections::HashMap;
