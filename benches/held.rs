@@ -1,25 +1,42 @@
-//! `cargo bench --bench held`: what held locks cost, and how many one client can hold. Takes about two and a half minutes.
+//! `cargo bench --bench held`: what held locks cost, and how many one client can hold through a fault. Takes about ten minutes.
 
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use harness::blocking::{Servers, send};
-use redlock_quorum::{Guard, Redlock, RestartProtection};
+use redlock_quorum::{Guard, Redlock};
 
 /// Long enough for several renewals of a lock with the default `ttl`.
 const IDLE: Duration = Duration::from_secs(30);
 
 const AT_ONCE: usize = 100;
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() {
+#[derive(Clone, Copy)]
+enum Fault {
+    /// The only server closes its connections.
+    Reconnect,
+    /// One of three servers restarts without its data.
+    Restart,
+}
+
+fn main() {
     // `cargo test --benches` starts this program too, but without this argument.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
-    join_all([1, 3, 5].map(measure_idle_lock)).await;
-    measure_locks(10_000).await;
-    measure_locks(300_000).await;
+    in_new_runtime(join_all([1, 3, 5].map(measure_idle_lock)));
+    for count in [10_000, 60_000, 300_000] {
+        in_new_runtime(measure_locks(count, Fault::Reconnect));
+    }
+    for count in [50_000, 100_000, 150_000, 250_000] {
+        in_new_runtime(measure_locks(count, Fault::Restart));
+    }
+}
+
+/// In a shared runtime, the releases of one measurement would compete with the next one.
+fn in_new_runtime(measurement: impl Future) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(measurement);
 }
 
 /// Measures what one held lock costs, without the cost of an idle connection.
@@ -45,12 +62,15 @@ async fn measure_idle_lock(count: usize) {
     );
 }
 
-/// Acquires locks, holds them for a while, and prints the CPU time of this process. Then holds them through a reconnect.
-async fn measure_locks(count: usize) {
-    let servers = Servers::start(1);
+/// Acquires locks, holds them for a while, and prints the CPU time of this process. Then holds them through a fault.
+async fn measure_locks(count: usize, fault: Fault) {
+    let mut servers = match fault {
+        Fault::Reconnect => Servers::start(1),
+        Fault::Restart => Servers::start(3),
+    };
     let redlock = connect(&servers).await;
     let (start, mut guards): (_, Vec<Guard>) = (Instant::now(), Vec::new());
-    while guards.len() < count && start.elapsed() < IDLE {
+    while guards.len() < count && start.elapsed() < IDLE * 2 {
         let numbers = guards.len()..guards.len() + AT_ONCE;
         let mutexes: Vec<_> = numbers.map(|number| redlock.mutex(number.to_string())).collect();
         guards.extend(join_all(mutexes.iter().map(|mutex| mutex.acquire())).await.into_iter().flatten());
@@ -60,23 +80,32 @@ async fn measure_locks(count: usize) {
     let used = (processor_ticks() - before) / IDLE.as_secs();
     let used_by_server =
         (Traffic::of(&servers).await.processor_micros - traffic.processor_micros) / (IDLE.as_secs() * 10_000);
-    let valid = || guards.iter().filter(|guard| guard.is_valid()).count();
+    let lost = || guards.iter().filter(|guard| guard.is_lost()).count();
     println!(
-        "{} locks of one client on 1 server: {} are still held after {IDLE:?}, the client uses {used} % of a processor, the server {used_by_server} %",
+        "{} locks of one client on {} servers: the client uses {used} % of a core, all servers {used_by_server} %",
         guards.len(),
-        valid()
+        servers.addresses.len()
     );
-    send(&servers.addresses[0], "CLIENT KILL SKIPME yes").expect("the server replies");
-    tokio::time::sleep(IDLE / 2).await;
-    println!("{} are still held {:?} after a reconnect", valid(), IDLE / 2);
+    println!("  {} are lost after {IDLE:?} without a fault", lost());
+    let event = match fault {
+        Fault::Reconnect => {
+            send(&servers.addresses[0], "CLIENT KILL SKIPME yes").expect("the server replies");
+            "a reconnect"
+        }
+        Fault::Restart => {
+            servers.restart_empty(0);
+            "the restart of one server"
+        }
+    };
+    tokio::time::sleep(IDLE).await;
+    println!("  {} are lost {IDLE:?} after {event}", lost());
     // Without their server, the locks need not be released one by one.
     drop(servers);
     drop(guards);
 }
 
 async fn connect(servers: &Servers) -> Redlock {
-    let builder = Redlock::builder().restart_protection(RestartProtection::Off);
-    builder.nodes(servers.addresses.clone()).connect().await.expect("the servers reply")
+    Redlock::builder().nodes(servers.addresses.clone()).connect().await.expect("the servers reply")
 }
 
 /// What all servers together have received and sent.
