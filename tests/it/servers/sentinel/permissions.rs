@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use harness::sentinels::{MASTER, Sentinel, Watched};
-use harness::{Server, promptly, soon, until_within};
+use harness::{Server, soon, until_within};
 
 use super::{FAILOVER, connect};
 use crate::repository::tidy::read;
@@ -44,8 +44,9 @@ async fn documented_permissions_suffice_for_a_failover() {
     let redlock = connect(watched.address()).await;
 
     watched.master.kill();
-    let is_master = async || watched.replica.info("replication", "role").await == "master";
-    until_within(FAILOVER * 2, "the replica is promoted", is_master).await;
+    // Do not poll the replica itself: a Sentinel closes the connections of a server that it promotes.
+    let replica = watched.replica.address();
+    let is_promoted = async || redlock.diagnose().await.nodes()[0].master() == Some(&*replica);
+    until_within(FAILOVER * 2, "the replica is promoted", is_promoted).await;
     let _guard = soon(FAILOVER, redlock.mutex("job").acquire()).await.expect("the new master grants it");
-    assert_eq!(promptly(redlock.diagnose()).await.nodes()[0].master(), Some(&*watched.replica.address()));
 }
