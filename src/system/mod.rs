@@ -3,5 +3,6 @@
 pub(crate) mod calls;
 pub(crate) mod clock;
 pub(crate) mod entropy;
+pub(crate) mod runtime;
 pub(crate) mod sync;
 pub(crate) mod thread;
