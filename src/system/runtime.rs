@@ -4,10 +4,11 @@ use std::future::pending;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Returns whether the caller is a task of a runtime that is shutting down. The workers of a runtime stop one
-/// by one, so a task can still run after the tasks of its client were dropped.
-pub(crate) fn is_shutting_down() -> bool {
+/// Returns whether the caller is a task of a runtime that is ending. The workers of a runtime stop one by
+/// one, so a task can still run after the tasks of its client were dropped.
+pub(crate) fn is_ending() -> bool {
     let Ok(runtime) = Handle::try_current() else { return false };
+    // With only one thread, no task runs while the runtime ends.
     if runtime.runtime_flavor() == RuntimeFlavor::CurrentThread {
         return false;
     }
