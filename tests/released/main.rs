@@ -112,6 +112,9 @@ mod ledger;
 // Written for f765332.
 mod takeover;
 
+// Written for 32def70.
+mod fallback;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
