@@ -3,6 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures::future::join_all;
 use harness::clock::Clock;
 use harness::{Cluster, promptly, until};
 use serde_json::{Value, json};
@@ -55,6 +56,40 @@ async fn name_in_the_crontab_leads_to_the_command_that_stops_the_program() {
         assert_eq!(bash(&cluster, &release).await.0, 0, "{release}");
         let ended = promptly(command.wait_with_output()).await.expect("started");
         assert_eq!(ended.status.code(), Some(124), "{release}");
+    }
+}
+
+#[tokio::test]
+async fn unescaped_name_of_a_done_job_leads_to_its_rerun() {
+    let cluster = server_without_scan().await;
+    for (job, slot) in [("db:backfill", "v42"), ("50%", "v42"), ("a%3Ab", "1"), ("app:db:seed", "12:30")] {
+        let once = async || run(&cluster, &["once", job, "--slot", slot, "--", "echo", "ran"]).await.1;
+        let typed = format!("once:{job}:{slot}");
+        assert_eq!(once().await, "ran\n");
+        for arguments in [&["release", &typed, "--yes"][..], &["status", &typed]] {
+            let (code, output, error) = run(&cluster, arguments).await;
+            assert!(code == 0 && error.is_empty(), "{typed}: {output}{error}");
+            assert_eq!(once().await, "", "{arguments:?} has deleted a record that was not typed");
+            let (_, release) = advice(&output, &format!("slot {slot} of the job {job}: done since"));
+            assert_eq!(bash(&cluster, &format!("{release} --yes")).await.0, 0, "{release}");
+            assert_eq!(once().await, "ran\n", "{release}");
+        }
+    }
+}
+
+/// Slot `db` of the job `backup` is typed like the job `backup:db`.
+#[tokio::test]
+async fn offer_to_delete_names_its_job_if_two_are_typed_alike() {
+    let cluster = server_without_scan().await;
+    let client = cluster.redlock().await;
+    let jobs = [("backup", "once:backup"), ("backup:db", "once:backup%3Adb")];
+    let _guards = join_all(jobs.map(async |(_, lock)| client.mutex(lock).await.expect("free"))).await;
+    for arguments in [&["release", "once:backup:db", "--yes"][..], &["status", "once:backup:db"]] {
+        let (_, output, _) = run(&cluster, arguments).await;
+        for (job, lock) in jobs {
+            let (_, release) = advice(&output, &format!("the job {job} with --no-overlap: held by"));
+            assert_eq!(release, format!("redlock release {lock}"));
+        }
     }
 }
 
@@ -114,6 +149,8 @@ async fn free_name_gets_a_hint_and_release_says_that_it_did_nothing() {
         assert!(code == 0 && output.starts_with(start), "{output}");
         assert_eq!(advice(&output, "add its --every or --slot").1, "redlock status a");
     }
+    let (_, output, _) = run(&cluster, &["status", "once:50%"]).await;
+    assert_eq!(advice(&output, "add its --every or --slot").1, "redlock status 50%");
 }
 
 #[tokio::test]
@@ -133,12 +170,17 @@ async fn list_that_finds_nothing_names_a_command_that_finds_the_lock() {
         client.mutex("invoices/42").await.expect("free"),
         client.semaphore("exports", 1).await.expect("free"),
         client.mutex("once:migrate:v42").await.expect("free"),
+        client.mutex("once:db%3Aseed:v42").await.expect("free"),
     );
     for (prefix, hint, expected) in [
         ("invoices/*", "not a pattern", "redlock list invoices/"),
         ("*", "not a pattern", "redlock list"),
         ("redlock:invoices/4?", "the namespace", "redlock list invoices/4"),
         ("migrate", "a job with this name", "redlock list once:migrate:"),
+        ("once:db:", "the job db:seed is running", "redlock list once:db%3A"),
+        ("once:db:seed", "the job db:seed is running", "redlock list once:db%3Aseed"),
+        ("once:db:seed:v4", "the job db:seed is running", "redlock list once:db%3Aseed:v4"),
+        ("once:db:seed:v42", "slot v42 of the job db:seed", "redlock release once:db%3Aseed:v42"),
         ("42", "no name begins with 42", "redlock list"),
         ("exports", "a permit: held by", "redlock release semaphore:exports:1"),
     ] {

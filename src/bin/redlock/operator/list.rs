@@ -2,7 +2,9 @@
 
 use std::process::ExitCode;
 
-use redlock_quorum::internal::{permit_lock, printable, slot_lock, strip_default_namespace};
+use redlock_quorum::internal::{
+    parse_job_lock, parse_slot_lock, permit_lock, printable, slot_lock, strip_default_namespace,
+};
 use redlock_quorum::{ListedLock, Redlock};
 use serde_json::{Value, json};
 
@@ -62,6 +64,11 @@ async fn explain_empty(redlock: &Redlock, connection: &ConnectionOptions, prefix
         if redlock.locks(&slots, 1).await.is_ok_and(|found| !found.locks().is_empty()) {
             return warn(format_args!("a job with this name is running: try {}", list(slots.as_bytes())));
         }
+        for Candidate { lock: escaped, .. } in Candidate::escaped(&String::from_utf8_lossy(prefix)) {
+            if let Some(job) = running_job(redlock, &escaped).await {
+                return warn(format_args!("the job {} is running: try {}", printable(&job), list(&escaped)));
+            }
+        }
         let job = slot_lock("NAME", "SLOT");
         let permit = permit_lock(b"NAME", 1);
         warn(format_args!(
@@ -72,6 +79,13 @@ async fn explain_empty(redlock: &Redlock, connection: &ConnectionOptions, prefix
             list(b"")
         ));
     }
+}
+
+/// Returns a job that holds a lock with this prefix.
+async fn running_job(redlock: &Redlock, prefix: &[u8]) -> Option<String> {
+    let found = redlock.locks(prefix, 1).await.ok()?;
+    let lock = std::str::from_utf8(found.locks().first()?.name()).ok()?;
+    parse_slot_lock(lock).map(|(job, _)| job).or_else(|| parse_job_lock(lock))
 }
 
 fn print_table(locks: &[ListedLock]) {
