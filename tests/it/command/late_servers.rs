@@ -154,6 +154,22 @@ async fn command_without_servers_gives_up_when_its_time_is_over() {
     }
 }
 
+/// The job cannot look for its record without the lock. If it kept waiting, it would run when the record of
+/// another machine has expired.
+#[tokio::test]
+async fn job_gives_up_on_a_late_server_that_refuses_writes() {
+    join_all([("--min-replicas-to-write", "NOREPLICAS"), ("--maxmemory", "OOM")].map(
+        async |(setting, cause)| {
+            let mut server = dead_server().await;
+            let mut job = start(&server.address(), JOB);
+            job.says(STILL_WAITS).await;
+            server.restart_empty_with(&[setting, "1"]).await;
+            job.end().await.assert_gave_up(cause);
+        },
+    ))
+    .await;
+}
+
 #[tokio::test]
 async fn job_with_a_long_period_announces_five_minutes() {
     let server = dead_server().await;
