@@ -84,7 +84,12 @@ async fn offer_to_delete_names_its_job_if_two_are_typed_alike() {
     let client = cluster.redlock().await;
     let jobs = [("backup", "once:backup"), ("backup:db", "once:backup%3Adb")];
     let _guards = join_all(jobs.map(async |(_, lock)| client.mutex(lock).await.expect("free"))).await;
-    for arguments in [&["release", "once:backup:db", "--yes"][..], &["status", "once:backup:db"]] {
+    assert_eq!(run(&cluster, &["once", "backup", "--slot", "db", "--", "true"]).await.0, 0);
+    let (_, before_question, _) = run(&cluster, &["release", "once:backup:db"]).await;
+    assert!(before_question.contains("once:backup:db is slot db of the job backup."), "{before_question}");
+    // The first release deletes the record, and the second finds nothing.
+    let release = ["release", "once:backup:db", "--yes"];
+    for arguments in [&release[..], &release, &["status", "once:backup:db"]] {
         let (_, output, _) = run(&cluster, arguments).await;
         for (job, lock) in jobs {
             let (_, release) = advice(&output, &format!("the job {job} with --no-overlap: held by"));
