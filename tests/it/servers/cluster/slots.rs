@@ -8,6 +8,7 @@ use redlock_quorum::{AcquireError, ConnectError, Redlock, Severity};
 
 use super::number_of_votes::COPIES;
 use super::{FAILOVER, NEVER_DOWN, TTL, builder, busy, connect};
+use crate::common::all_vote;
 
 /// Begins to move the slot of a tag, moves the keys that `is_moved` accepts, and leaves the slot open. Returns the slot.
 async fn open_slot(tag: &str, from: &Server, to: &Server, is_moved: impl Fn(&str) -> bool) -> u16 {
@@ -98,6 +99,8 @@ async fn moved_vote_counts_once(moved: &str, from: usize, to: usize) {
     let address = cluster.address() + "?votes=3";
     let mut busy = busy(&address).await;
     let holder = connect(&address).await;
+    // A master also stores the key while it cannot vote yet.
+    all_vote(&holder).await;
     let guard = soon(FAILOVER, holder.fenced_mutex("held").acquire()).await.expect("free");
     for master in &cluster.masters {
         until("each node has the key", async || master.keys().await.iter().any(|key| key.ends_with(":held")))
