@@ -15,6 +15,7 @@ fn blocking_drops_wait_once_for_each_hang_of_a_quorum() {
     let mut cluster = servers.block_on(Cluster::start(3));
     // With this ttl, the last drop comes before the client disconnects the silent minority.
     let redlock = cluster.builder().ttl(secs(8)).connect_blocking().expect("reachable");
+    servers.block_on(harness::until("all nodes can vote", async || redlock.diagnose().voting() == 3));
     let acquire = |number: usize| redlock.mutex(number.to_string()).acquire().expect("free");
     let mut guards: Vec<_> = (0..10).map(acquire).collect();
     let last = guards.pop();

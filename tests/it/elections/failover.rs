@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::leadership::{candidate, elected, looking};
-use crate::common::{ms, only_test, proxies_before};
+use crate::common::{all_vote, ms, only_test, proxies_before};
 
 const LEASE: Duration = SHORT_TTL;
 
@@ -381,8 +381,9 @@ async fn leader_survives_a_failed_minority_but_not_a_majority() {
 #[tokio::test]
 async fn proclamation_does_not_overwrite_another_clients_lock() {
     let (cluster, redlock) = started(3).await;
-    let other = connected(cluster.builder().namespace("")).await;
-    let guard = promptly(other.mutex("redlock#leader:job").acquire()).await.expect("free");
+    let other = connected(cluster.builder()).await;
+    all_vote(&other).await;
+    let guard = promptly(other.namespace("").mutex("redlock#leader:job").acquire()).await.expect("free");
     let leadership = in_the_end(&candidate(&redlock, "a")).await;
     match promptly(leadership.proclaim("here")).await {
         Err(ProclaimError::NoQuorum(report)) => assert_eq!(report.granted(), 0, "{report:#}"),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use harness::{Cluster, LONG_TTL, SHORT_WAIT, promptly, until, until_all_have_answered};
 use redlock_quorum::{AcquireError, Redlock, RedlockBuilder};
 
-use crate::common::{type_into, until_all_grant};
+use crate::common::{all_vote, type_into, until_all_grant};
 
 const KEY: &str = "redlock:job";
 
@@ -158,6 +158,7 @@ pub(super) fn as_default_user(cluster: &Cluster) -> RedlockBuilder {
 async fn held_lock_on_servers_out_of_memory_can_be_extended() {
     let cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
+    all_vote(&redlock).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
     type_into(&cluster.servers, OUT_OF_MEMORY.begin).await;
     assert!(
@@ -176,6 +177,7 @@ async fn held_lock_on_servers_out_of_memory_can_be_extended() {
 async fn key_of_another_type_is_a_foreign_lock_and_not_deleted() {
     let cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
+    all_vote(&redlock).await;
     type_into(&cluster.servers[..1], WRONG_TYPE.begin).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("two of three nodes are sufficient");
     until_all_have_answered(&guard).await;
@@ -233,6 +235,7 @@ async fn server_that_cannot_save_refuses_with_the_reason() {
 async fn server_blocked_by_a_script_is_a_missing_vote() {
     let cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
+    all_vote(&redlock).await;
     type_into(&cluster.servers[..1], &["CONFIG SET busy-reply-threshold 10"]).await;
     let blocked = cluster.servers[0].port();
     let endless = tokio::spawn(async move {
@@ -336,6 +339,7 @@ async fn read_the_rest(cluster: &Cluster) {
 async fn release_on_a_server_loading_its_data_is_done_later() {
     let mut cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
+    all_vote(&redlock).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
     until_all_have_answered(&guard).await;
     make_it_read_slowly(&mut cluster).await;
@@ -349,6 +353,7 @@ async fn release_on_a_server_loading_its_data_is_done_later() {
 async fn release_refused_by_a_server_is_repeated() {
     let cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
+    all_vote(&redlock).await;
     for trouble in [REPLICA, NO_REPLICAS] {
         let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
         until_all_have_answered(&guard).await;

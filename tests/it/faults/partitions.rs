@@ -133,6 +133,8 @@ async fn assert_late_sets_leave(max_keys: usize, settings: fn(RedlockBuilder) ->
     let proxies = proxies_before(&cluster).await;
     let ours = connected(settings(over(proxies.iter().map(Proxy::address)))).await;
     let theirs = cluster.redlock().await;
+    // A node that is still connecting would get no `SET`.
+    all_vote(&ours).await;
     proxies.iter().for_each(Proxy::strand);
     // Polled only once, so that it makes no second attempt. That could leave a late `SET` of its own.
     let mut call = Box::pin(ours.mutex("job").ttl(LONG_TTL).try_acquire());
@@ -155,6 +157,7 @@ async fn assert_late_sets_leave(max_keys: usize, settings: fn(RedlockBuilder) ->
 async fn late_release_does_not_delete_the_next_lock() {
     let cluster = Cluster::start(3).await;
     let (proxies, ours, _) = two_over(&cluster).await;
+    all_vote(&ours).await;
     drop(acquired(ours.mutex("warm up, so that the scripts are known")).await);
     cluster.assert_nothing_left().await;
     let first = acquired(ours.mutex("job").ttl(LONG_TTL)).await;

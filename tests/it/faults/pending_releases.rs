@@ -8,7 +8,7 @@ use redlock_quorum::{Guard, Redlock, ReleaseError};
 
 use super::error_replies::as_default_user;
 use crate::common::backend::Fault;
-use crate::common::{acquired, connections_to, released, type_into, works_again};
+use crate::common::{acquired, all_vote, connections_to, released, type_into, works_again};
 
 const KEY: &str = "redlock:job";
 
@@ -53,6 +53,7 @@ async fn acquire_and_release(redlock: &Redlock, pairs: u32) {
 async fn release_to_a_paused_majority_is_done_later() {
     let mut cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
+    all_vote(&redlock).await;
     let guard = acquired(redlock.mutex("job").ttl(LONG_TTL)).await;
     until("all keys are set", async || cluster.ours().await.len() == 3).await;
     Fault::Silent.strikes(&mut cluster.servers[..2]);
@@ -66,6 +67,7 @@ async fn release_to_a_paused_majority_is_done_later() {
 async fn release_without_a_connection_is_sent_after_reconnecting() {
     let mut cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
+    all_vote(&redlock).await;
     let guard = acquired(redlock.mutex("job").ttl(LONG_TTL)).await;
     until("all keys are set", async || cluster.ours().await.len() == 3).await;
     cluster.servers[2].pause();
@@ -86,6 +88,7 @@ async fn is_cut_off(guard: &Guard, node: usize) -> bool {
 async fn pending_releases_are_sent_after_the_client_is_dropped() {
     let mut cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
+    all_vote(&redlock).await;
     let guard = acquired(redlock.mutex("job").ttl(LONG_TTL)).await;
     until_all_have_answered(&guard).await;
     cluster.servers[0].type_in::<()>("SAVE").await;
@@ -101,6 +104,7 @@ async fn pending_releases_are_sent_after_the_client_is_dropped() {
 async fn many_pending_releases_do_not_break_healthy_connections() {
     let mut cluster = Cluster::start(3).await;
     let redlock = cluster.builder().connect().await.expect("all nodes are reachable");
+    all_vote(&redlock).await;
     // Acquire the locks in groups, because a busy node could not answer 5000 calls within the node timeout.
     let mut guards = Vec::new();
     for hundred in 0..50 {

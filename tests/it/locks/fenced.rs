@@ -12,7 +12,7 @@ use redlock_quorum::{
     FencedGuard, FencedMutex, FencingToken, Redlock, RedlockBuilder, Renewal, RestartProtection, WaitBy,
 };
 
-use crate::common::{connected, counted_client};
+use crate::common::{all_vote, connected, counted_client};
 
 /// The ttl of all locks, and the `max_ttl`.
 pub(super) const TTL: Duration = SHORT_TTL;
@@ -29,6 +29,8 @@ pub(super) fn unrenewed(builder: RedlockBuilder) -> RedlockBuilder {
 
 pub(super) async fn client(cluster: &Cluster) -> PausableClient {
     let redlock = promptly(PausableClient::connect(unrenewed(cluster.builder()))).await;
+    // `bootstrap` also succeeds without a node that is still connecting.
+    all_vote(&redlock).await;
     promptly(redlock.bootstrap()).await.expect("no lock is held, and all nodes are reachable");
     redlock
 }
@@ -56,6 +58,7 @@ async fn fenced_lock_survives_a_rolling_restart_with_its_token() {
     let mut cluster = Cluster::start(3).await;
     let builder = cluster.builder().ttl(SHORT_TTL).max_ttl(SHORT_TTL);
     let redlock = connected(builder.clone()).await;
+    all_vote(&redlock).await;
     promptly(redlock.bootstrap()).await.expect("all nodes are reachable");
     let rival = connected(builder).await;
     let guard = promptly(redlock.fenced_mutex("job").acquire()).await.expect("free");

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use harness::{Cluster, FOREIGN, LONG_TTL, Server, promptly, until};
 use redlock_quorum::{ExtendError, Guard, LossCause, Redlock, ReleaseError, Renewal};
 
-use crate::common::HOUR;
+use crate::common::{HOUR, all_executed};
 
 const KEY: &str = "redlock:job";
 
@@ -22,6 +22,8 @@ impl Scene {
         let cluster = Cluster::start(nodes).await;
         let redlock =
             cluster.builder().ttl(HOUR).max_ttl(HOUR).connect().await.expect("all nodes are reachable");
+        // Not `all_vote`, because `diagnose` sends `CLIENT CACHING`, which a test counts.
+        all_executed(&redlock).await;
         Scene { cluster, redlock }
     }
 

@@ -9,7 +9,7 @@ use redlock_quorum::{ExtendError, ReleaseError, Renewal};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::backend::{Backend, on_both};
-use crate::common::{acquired, ms, released, secs, tried};
+use crate::common::{acquired, all_vote, ms, released, secs, tried};
 
 on_both!(
     guard_renews_the_lock_while_it_is_held,
@@ -88,7 +88,9 @@ async fn deleted_lock_is_lost_and_not_restored(backend: Backend) {
 /// Guarantee: Automatic renewal
 async fn key_lost_on_one_node_is_restored_by_the_next_renewal(backend: Backend) {
     let nodes = backend.start(3).await;
-    let guard = nodes.acquired_on_all(nodes.redlock().await.mutex("a").ttl(backend.short_ttl())).await;
+    let redlock = nodes.redlock().await;
+    all_vote(&redlock).await;
+    let guard = nodes.acquired_on_all(redlock.mutex("a").ttl(backend.short_ttl())).await;
     for node in 0..3 {
         nodes.delete_on(node, "a").await;
         backend.assert_eq_in_memory(nodes.keys().await.len(), 2);

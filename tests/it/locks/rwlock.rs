@@ -10,6 +10,7 @@ use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Guard, Mutex, Redlock, Renewal};
 use tokio::time::{Instant, sleep};
 
+use crate::common::all_vote;
 use crate::common::backend::{Backend, on_both};
 
 on_both!(readers_with_the_documented_permissions_exclude_writers);
@@ -401,7 +402,9 @@ async fn full_server_renews_and_releases_readers_but_adds_none() {
 async fn each_reader_checks_its_key_after_a_restart() {
     for servers in [1, 3] {
         let mut cluster = Cluster::start(servers).await;
-        let lock = cluster.redlock().await.rwlock("a");
+        let redlock = cluster.redlock().await;
+        all_vote(&redlock).await;
+        let lock = redlock.rwlock("a");
         let readers =
             try_join_all((0..3).map(|_| lock.read().renewal(Renewal::Never).acquire())).await.expect("free");
         let count = async |cluster: &Cluster| {
