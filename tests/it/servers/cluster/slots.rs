@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use harness::cluster::RedisCluster;
 use harness::{SHORT_WAIT, Server, promptly, renewed, soon, until, until_within};
-use redlock_quorum::{AcquireError, ConnectError, Redlock, Severity};
+use redlock_quorum::{AcquireError, AnyLock, ConnectError, Redlock, Severity};
 
 use super::number_of_votes::COPIES;
 use super::{FAILOVER, NEVER_DOWN, TTL, builder, busy, connect};
@@ -140,14 +140,15 @@ async fn moved_vote_counts_once(moved: &str, from: usize, to: usize) {
     drop(guard);
 
     cluster.masters[2].pause();
-    let plain = holder.mutex("job").acquire_timeout(SHORT_WAIT).acquire().await.map(drop);
-    let fenced = holder.fenced_mutex("job").acquire_timeout(SHORT_WAIT).acquire().await.map(drop);
-    for error in [plain, fenced].map(|result| result.expect_err("one server is no majority")) {
-        assert!(matches!(error, AcquireError::NoQuorum(_)), "{error}");
-        assert!(
-            error.to_string().contains("move one of these hash slots to a master without a vote"),
-            "{error}"
-        );
+    for lock in [AnyLock::from(holder.mutex("job")), holder.fenced_mutex("job").into()] {
+        // After a stall of this process, a call can spend all its time on the reconnect to the paused master.
+        until("an error that names the remedy", async || {
+            let result = lock.clone().acquire_timeout(SHORT_WAIT).acquire().await.map(drop);
+            let error = result.expect_err("one server is no majority");
+            assert!(matches!(error, AcquireError::NoQuorum(_)), "{error}");
+            error.to_string().contains("move one of these hash slots to a master without a vote")
+        })
+        .await;
     }
     cluster.masters[2].cont();
 
