@@ -115,6 +115,9 @@ mod takeover;
 // Written for 32def70.
 mod fallback;
 
+// Written for 7b6cc4d.
+mod nightly;
+
 /// A new Redis Cluster, and `host:port` of its three masters. It ends when the first value is dropped.
 async fn redis_cluster() -> (impl Sized, Vec<String>) {
     let cluster = harness::cluster::RedisCluster::start(3, std::time::Duration::from_secs(15)).await;
@@ -139,6 +142,18 @@ impl Redis {
     fn down() -> (impl Sized, String) {
         let address = format!("127.0.0.1:{}", harness::process::free_port());
         (harness::process::reserve(&address).expect("a free port"), address)
+    }
+
+    fn kill(&mut self) {
+        for server in &mut self.0.servers {
+            server.kill();
+        }
+    }
+
+    async fn restart_empty(&mut self) {
+        for server in &mut self.0.servers {
+            server.restart_empty().await;
+        }
     }
 
     /// The path for a temporary file.
