@@ -40,6 +40,8 @@ struct SharedState {
     swallows: [AtomicBool; 2],
     /// The number of bytes until a connection is closed. The connection that carries the last byte is closed.
     ends_after: [Mutex<Option<usize>>; 2],
+    /// A string in the last request that the server gets.
+    last_request: Mutex<Option<&'static str>>,
     /// The clients that are on the other side of a partition.
     cut_off: watch::Sender<Vec<IpAddr>>,
     connections: Mutex<Vec<Weak<Connection>>>,
@@ -79,6 +81,7 @@ impl Proxy {
             weather: Default::default(),
             swallows: Default::default(),
             ends_after: Default::default(),
+            last_request: Mutex::default(),
             cut_off: watch::Sender::default(),
             connections: Mutex::default(),
             handshake: Mutex::default(),
@@ -178,6 +181,12 @@ impl Proxy {
         *self.road.ends_after[way as usize].lock().expect("not poisoned") = Some(bytes);
     }
 
+    /// Delivers the next request that contains `text`, but not its reply. Closes that connection, and each new one until
+    /// [`lead_to`](Self::lead_to).
+    pub fn fail_after_request(&self, text: &'static str) {
+        *self.road.last_request.lock().expect("not poisoned") = Some(text);
+    }
+
     /// Ends all faults, except on connections that have lost bytes, or that are [stranded](Self::strand).
     pub fn heal(&self) {
         self.change(Direction::BOTH, |weather| *weather = NetworkConditions::default());
@@ -214,6 +223,12 @@ impl SharedState {
         connections.retain(|connection| connection.strong_count() > 0);
         connections.push(Arc::downgrade(&connection));
         connection
+    }
+
+    /// Returns `true` once, for the request of [`Proxy::fail_after_request`].
+    fn is_last_request(&self, bytes: &[u8]) -> bool {
+        let mut text = self.last_request.lock().expect("not poisoned");
+        text.take_if(|text| String::from_utf8_lossy(bytes).contains(*text)).is_some()
     }
 
     /// Returns how many of these bytes are delivered, and whether the connection then ends.
@@ -310,7 +325,12 @@ async fn arrive(
         if connection.swallows[way as usize].load(Ordering::Acquire) {
             continue;
         }
-        let (passing, ends) = road.pass(way, bytes.len());
+        let (passing, mut ends) = road.pass(way, bytes.len());
+        if way == Direction::ToServer && road.is_last_request(&bytes) {
+            connection.swallows[Direction::ToClient as usize].store(true, Ordering::Release);
+            road.port.store(0, Ordering::Release);
+            ends = true;
+        }
         if connection.client == Ipv4Addr::LOCALHOST {
             road.bytes_of_clients[way as usize].fetch_add(passing, Ordering::AcqRel);
         }

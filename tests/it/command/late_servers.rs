@@ -13,6 +13,7 @@ use harness::process::Directory;
 use harness::proxy::{Direction, Proxy};
 use harness::sentinels::Watched;
 use harness::{Cluster, PROMPT, Server, promptly, soon, until};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 
@@ -294,6 +295,70 @@ async fn running_program_outlasts_the_time_even_without_a_quorum() {
     proxy.release(Direction::BOTH);
     let ended = job.end().await;
     assert_eq!(ended.code, 0, "{ended:?}");
+}
+
+/// A job with `--at-most-once` that had its lock at the end of its time, but no quorum, and no reply to the
+/// writing of its record. Its program has started afterwards, and runs until its input is closed.
+struct RecordedAtItsLimit {
+    job: Started,
+    server: Server,
+    _proxy: Proxy,
+    /// When the lock was due to expire before the server returned.
+    first_expiry: i64,
+}
+
+impl RecordedAtItsLimit {
+    const EXPIRY: &str = "PEXPIRETIME redlock:once:a:1";
+
+    async fn start(options: &str) -> Self {
+        let (server, proxy, dead) = (Server::start().await, closed_proxy().await, dead_server().await);
+        let mut job = command(&proxy.address(), &format!("{JOB} --at-most-once {options} -- sh -c"));
+        // The lock survives the second outage.
+        job.env("REDLOCK_MAX_TTL", "90s").env("REDLOCK_TTL", "90s");
+        let mut job = Started::new(job.arg("echo started >&2; cat; echo ran"));
+        job.says(STILL_WAITS).await;
+        // Its time ends 10 s after that of the job.
+        let witness = start(&dead.address(), JOB);
+        proxy.fail_after_request("\ndone:");
+        proxy.lead_to(server.port());
+        until("the record is written", async || server.value("redlock#done:a:1").await.is_some()).await;
+        witness.end().await.assert_gave_up("refused");
+        let first_expiry = server.type_in(Self::EXPIRY).await;
+        proxy.lead_to(server.port());
+        job.says("started").await;
+        RecordedAtItsLimit { job, server, _proxy: proxy, first_expiry }
+    }
+}
+
+#[tokio::test]
+async fn job_that_is_recorded_at_its_limit_runs_and_renews_its_lock() {
+    join_all(["-v", "--no-overlap"].map(async |options| {
+        let late = RecordedAtItsLimit::start(options).await;
+        let expiry = async || late.server.type_in::<i64>(RecordedAtItsLimit::EXPIRY).await;
+        until("a renewal", async || expiry().await > late.first_expiry).await;
+        late.job.end().await.assert_ran();
+        assert_eq!(late.server.type_in::<Vec<String>>("KEYS redlock:*").await, [""; 0], "{options}");
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn job_that_is_recorded_at_its_limit_gets_signals() {
+    let mut late = RecordedAtItsLimit::start("-v").await;
+    let id = late.job.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
+    kill_process(id, Signal::TERM).expect("it runs");
+    late.job.says("the program was asked to stop").await;
+    assert_eq!(late.job.end().await.code, 143);
+    assert_eq!(late.server.value("redlock:once:a:1").await, None);
+}
+
+#[tokio::test]
+async fn job_that_is_recorded_at_its_limit_is_stopped_by_a_loss() {
+    let mut late = RecordedAtItsLimit::start("-v").await;
+    late.server.delete("redlock:once:a:1").await;
+    late.job.says("was lost, so the program was stopped").await;
+    let ended = late.job.end().await;
+    assert!(ended.code == 124 && ended.output.is_empty(), "{ended:?}");
 }
 
 /// Its time of 15 s is only for an outage at the start.
