@@ -359,6 +359,7 @@ async fn job_that_is_recorded_at_its_limit_is_stopped_by_a_loss() {
     late.job.says("was lost, so the program was stopped").await;
     let ended = late.job.end().await;
     assert!(ended.code == 124 && ended.output.is_empty(), "{ended:?}");
+    assert!(!ended.messages.contains("did not start"), "{ended:?}");
 }
 
 /// Its time of 15 s is only for an outage at the start.

@@ -1,17 +1,19 @@
-//! `redlock once`: periods, slots and overlap.
+//! `redlock once`: periods, slots, overlap and `--at-most-once`.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use futures::future::join;
 use harness::clock::Clock;
 use harness::process::Directory;
+use harness::proxy::Proxy;
 use harness::size::sized;
-use harness::{Cluster, promptly};
+use harness::{Cluster, PROMPT, promptly, soon, until};
 use tokio::io::AsyncBufReadExt;
 
-use super::{all_succeed, on_thread, redlock, run};
+use super::{TTL, all_succeed, bash, on_thread, redlock, run};
 
 /// In local time, a day can have 23 hours. A job that starts every midnight must not be skipped on the next day.
 #[tokio::test]
@@ -142,6 +144,56 @@ async fn job_without_overlap_is_skipped_while_an_earlier_run_continues() {
     on_thread(move || first.wait()).await.expect("started");
     assert!(promptly(third.wait()).await.expect("started").success());
     assert_eq!(run(&cluster, &second).await.1, "ran\n");
+}
+
+/// Checks that the job `db:seed` is skipped, until the command in the last of these messages is typed.
+async fn assert_names_its_rerun(cluster: &Cluster, messages: &str) {
+    let last = messages.lines().last().unwrap_or_default();
+    assert!(last.contains("the program did not start, but the job is recorded as done"), "{messages}");
+    let (_, rerun) = last.split_once("To run it again: ").expect("a command");
+    let job = ["once", "db:seed", "--slot", "1", "--at-most-once", "--", "echo", "ran"];
+    assert_eq!(run(cluster, &job).await.1, "");
+    // `bash` adds this option itself.
+    let release = rerun.split(" --config ").next().expect("a command");
+    assert_eq!(bash(cluster, &format!("{release} --yes")).await.0, 0, "{rerun}");
+    assert_eq!(run(cluster, &job).await.1, "ran\n", "{rerun}");
+}
+
+#[tokio::test]
+async fn recorded_job_whose_program_cannot_start_names_its_rerun() {
+    for (program, expected) in [("/missing", 127), ("/dev/null", 126)] {
+        let cluster = Cluster::start(1).await;
+        let (code, _, messages) = run(&cluster, &["once", "db:seed", "--slot", "1", "--", program]).await;
+        assert!(code == expected && !messages.contains("recorded"), "{code}: {messages}");
+        let job = ["once", "db:seed", "--slot", "1", "--at-most-once", "--", program];
+        let (code, _, messages) = run(&cluster, &job).await;
+        assert_eq!(code, expected, "{messages}");
+        assert_names_its_rerun(&cluster, &messages).await;
+    }
+}
+
+/// The server fails when it has the record, and returns within the margin, in which the lock is lost.
+#[tokio::test]
+async fn recorded_job_whose_lock_is_lost_before_the_start_names_its_rerun() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let proxy = Proxy::before(server.port()).await;
+    proxy.fail_after_request("\ndone:");
+    let mut job = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+    job.args(["once", "db:seed", "--slot", "1", "--at-most-once", "--", "echo", "ran"]);
+    job.env("REDLOCK_NODES", proxy.address()).env("REDLOCK_MARGIN", "10s");
+    job.env("REDLOCK_MAX_TTL", TTL).env("REDLOCK_TTL", TTL).kill_on_drop(true);
+    let outage = async {
+        until("the margin begins", async || {
+            server.expiry("redlock:once:db%3Aseed:1").await.is_some_and(|left| left < Duration::from_secs(9))
+        })
+        .await;
+        proxy.lead_to(server.port());
+    };
+    let (ended, ()) = join(soon(PROMPT * 2, job.output()), outage).await;
+    let ended = ended.expect("started");
+    assert!(ended.status.code() == Some(124) && ended.stdout.is_empty(), "{ended:?}");
+    assert_names_its_rerun(&cluster, &String::from_utf8_lossy(&ended.stderr)).await;
 }
 
 /// Twenty machines have the same line in their schedule, and half of their clocks are 25 s late. After half of the rounds, a node
