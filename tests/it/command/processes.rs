@@ -9,7 +9,7 @@ use futures::future::join_all;
 use harness::{Cluster, PROMPT, preload, until, until_within};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{SHELLS, TTL, group_of, output_of, redlock, run};
+use super::{SHELLS, TTL, group_of, on_thread, output_of, redlock, run};
 
 /// Records TERM, and continues until the test lets it finish, or has ended.
 const WORKER: &str = "trap ': >term' TERM; trap '' INT HUP; echo $$ >id; mv id worker
@@ -240,6 +240,21 @@ async fn nested_step_is_killed_without_a_last_scan() {
         holder.runs("worker")
     });
     assert_eq!(join_all(ends).await, [false, false], "a step works without the lock");
+}
+
+#[tokio::test]
+async fn watchdog_without_its_thread_keeps_the_program_from_starting() {
+    let library = preload::compile("no_thread", include_bytes!("no_thread.c")).expect("a C compiler");
+    let cluster = Cluster::start(1).await;
+    for verb in ["run job", "once job --slot 1"] {
+        let mut command = redlock(&cluster);
+        command.envs(preload::variables(&library)).args(verb.split(' ')).args(["--", "echo", "ran"]);
+        let ended = on_thread(move || command.output()).await.expect("started");
+        assert!(ended.status.code() == Some(126) && ended.stdout.is_empty(), "{ended:?}");
+        let messages = String::from_utf8_lossy(&ended.stderr);
+        assert!(messages.contains("limit of processes") && messages.lines().count() == 1, "{messages}");
+        assert_eq!(cluster.keys().await, [], "{verb}");
+    }
 }
 
 /// The step survives TERM. The service has its own process group, but no `timeout`.
