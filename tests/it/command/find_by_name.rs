@@ -77,6 +77,30 @@ async fn unescaped_name_of_a_done_job_leads_to_its_rerun() {
     }
 }
 
+#[tokio::test]
+async fn unescaped_name_of_a_running_job_leads_to_its_status() {
+    let cluster = server_without_scan().await;
+    let client = cluster.builder().holder("anna").connect().await.expect("a node");
+    for (job, lock) in [("db:backfill", "once:db%3Abackfill:7"), ("a:b:c d", "once:a%3Ab%3Ac d:7")] {
+        let _guard = client.mutex(lock).await.expect("free");
+        let typed = format!("once:{job}");
+        let (code, output, _) = run(&cluster, &["status", &typed]).await;
+        assert!(code == 0 && output.starts_with("not done\nlock: free"), "{output}");
+        let (_, status) = advice(&output, &format!("If you mean a job {job}, add its --every or --slot"));
+        let (_, output, _) = bash(&cluster, &format!("{status} --slot 7")).await;
+        assert!(output.contains("held by anna"), "{status}: {output}");
+        let (_, json, _) = run(&cluster, &["status", &typed, "--json"]).await;
+        assert!(serde_json::from_str::<Value>(&json).is_ok(), "{json}");
+    }
+    // These say where the name of the job ends.
+    for arguments in
+        ["status db --slot backfill", "status once:db:backfill --slot 7", "status once:db%3Abackfill:8"]
+    {
+        let (_, output, _) = run(&cluster, &arguments.split(' ').collect::<Vec<_>>()).await;
+        assert!(output.starts_with("not done") && !output.contains("If you mean"), "{arguments}: {output}");
+    }
+}
+
 /// Slot `db` of the job `backup` is typed like the job `backup:db`.
 #[tokio::test]
 async fn offer_to_delete_names_its_job_if_two_are_typed_alike() {
