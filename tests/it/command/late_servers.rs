@@ -193,6 +193,7 @@ async fn command_without_wait_or_login_gives_up_after_its_connects() {
         let ended = start(&server.address(), line).end().await;
         ended.assert_gave_up(cause);
         assert!(announced(&ended.messages).is_none_or(|time| time <= secs(10)), "{ended:?}");
+        assert!((secs(9)..secs(20)).contains(&ended.after), "{ended:?}");
     }))
     .await;
 }
