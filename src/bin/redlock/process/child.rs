@@ -1,7 +1,7 @@
 //! Starts a program and its watchdog.
 
 use std::ffi::OsString;
-use std::io::IsTerminal;
+use std::io::{ErrorKind, IsTerminal};
 use std::process::Stdio;
 
 use redlock_quorum::LockHandle;
@@ -69,9 +69,12 @@ fn start(
 }
 
 fn not_started(name: &str, error: &std::io::Error) -> Ended {
-    let is_missing = error.kind() == std::io::ErrorKind::NotFound;
-    let advice =
-        if is_missing && name.contains(' ') { ": for a command line, write sh -c '...'" } else { "" };
+    let is_missing = error.kind() == ErrorKind::NotFound;
+    let advice = match error.kind() {
+        ErrorKind::NotFound if name.contains(' ') => ": for a command line, write sh -c '...'",
+        ErrorKind::WouldBlock => ": check the limit of processes, which also counts threads",
+        _ => "",
+    };
     warn(format_args!("{} did not start: {error}{advice}", printable(name)));
     Ended::NotStarted(if is_missing { 127 } else { 126 })
 }
