@@ -316,7 +316,7 @@ impl RecordedAtItsLimit {
         let mut job = command(&proxy.address(), &format!("{JOB} --at-most-once {options} -- sh -c"));
         // The lock survives the second outage.
         job.env("REDLOCK_MAX_TTL", "90s").env("REDLOCK_TTL", "90s");
-        let mut job = Started::new(job.arg("echo started >&2; cat; echo ran"));
+        let mut job = Started::new(job.arg("echo the program runs >&2; cat; echo ran"));
         job.says(STILL_WAITS).await;
         // Its time ends 10 s after that of the job.
         let witness = start(&dead.address(), JOB);
@@ -326,7 +326,7 @@ impl RecordedAtItsLimit {
         witness.end().await.assert_gave_up("refused");
         let first_expiry = server.type_in(Self::EXPIRY).await;
         proxy.lead_to(server.port());
-        job.says("started").await;
+        job.says("the program runs").await;
         RecordedAtItsLimit { job, server, _proxy: proxy, first_expiry }
     }
 }
