@@ -168,13 +168,15 @@ async fn recorded_job_whose_program_cannot_start_names_its_rerun() {
         let job = ["once", "db:seed", "--slot", "1", "--at-most-once", "--", program];
         let (code, _, messages) = run(&cluster, &job).await;
         assert_eq!(code, expected, "{messages}");
+        assert!(messages.contains("because of --at-most-once. To run it again: "), "{messages}");
         assert_names_its_rerun(&cluster, &messages).await;
     }
 }
 
-/// The server fails when it has the record, and returns within the margin, in which the lock is lost.
+/// The server fails when it has the record, and returns within the margin, in which the lock is lost. The
+/// command cannot tell this from a longer stall, in which another machine has recorded the job and run it.
 #[tokio::test]
-async fn recorded_job_whose_lock_is_lost_before_the_start_names_its_rerun() {
+async fn recorded_job_whose_lock_is_lost_before_the_start_advises_a_check_before_its_rerun() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     let proxy = Proxy::before(server.port()).await;
@@ -193,7 +195,10 @@ async fn recorded_job_whose_lock_is_lost_before_the_start_names_its_rerun() {
     let (ended, ()) = join(soon(PROMPT * 2, job.output()), outage).await;
     let ended = ended.expect("started");
     assert!(ended.status.code() == Some(124) && ended.stdout.is_empty(), "{ended:?}");
-    assert_names_its_rerun(&cluster, &String::from_utf8_lossy(&ended.stderr)).await;
+    let messages = String::from_utf8_lossy(&ended.stderr);
+    let check = "Another machine may have run it, so check the job's own output first. To run it again: ";
+    assert!(messages.contains(check), "{messages}");
+    assert_names_its_rerun(&cluster, &messages).await;
 }
 
 /// Twenty machines have the same line in their schedule, and half of their clocks are 25 s late. After half of the rounds, a node
