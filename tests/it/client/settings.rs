@@ -106,6 +106,9 @@ fn environment_sets_every_setting() {
     let misspelled = read(&[("nodes", "10.0.0.1"), ("namspace", "a"), ("port", "tcp://10.0.0.1:6379")]);
     let warning = "warning: the variable REDLOCK_NAMSPACE has no effect: the setting is REDLOCK_NAMESPACE";
     assert!(misspelled.ends_with(warning), "{misspelled}");
+    let guessed = read(&[("nodes", "10.0.0.1"), ("strict", "true")]);
+    let warning = "REDLOCK_STRICT has no effect: the setting is REDLOCK_RESTART_PROTECTION";
+    assert!(guessed.ends_with(warning), "{guessed}");
     let missing = "an address is missing between the commas of REDLOCK_NODES";
     for (nodes, is_missing) in [("a,,b", true), (",a", true), ("a, b,", false)] {
         let read = read(&[("nodes", nodes)]);

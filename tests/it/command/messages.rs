@@ -288,6 +288,23 @@ async fn variables_without_effect_and_an_empty_namespace_cause_a_warning() {
     assert_eq!(run(&normal, &RUN), ["", ""]);
 }
 
+/// With `strict`, the new server would have no vote for an hour.
+#[tokio::test]
+async fn guessed_variable_for_strict_warns_once_and_has_no_effect() {
+    let cluster = Cluster::start(1).await;
+    let mut with_variables = Command::new(env!("CARGO_BIN_EXE_redlock"));
+    with_variables.env("REDLOCK_NODES", cluster.addresses().join(",")).env("REDLOCK_MAX_TTL", "1h");
+    let with_file = redlock(&cluster);
+    for mut command in [with_variables, with_file] {
+        command.env("REDLOCK_STRICT", "true").args(["run", "a", "--", "true"]);
+        let mut command = tokio::process::Command::from(command);
+        let ended = promptly(command.kill_on_drop(true).output()).await.expect("started");
+        let warning = "REDLOCK_STRICT has no effect: the setting is REDLOCK_RESTART_PROTECTION";
+        let warnings = String::from_utf8_lossy(&ended.stderr).matches(warning).count();
+        assert!(ended.status.success() && warnings == 1, "{ended:?}");
+    }
+}
+
 #[tokio::test]
 async fn verbose_command_says_why_it_waits_for_a_restarted_server() {
     let cluster = Cluster::start(1).await;
