@@ -61,7 +61,6 @@ fn rustdoc_target(target: &str) -> Option<String> {
         return Some(data_url(&fs::read(Path::new("docs").join(target)).ok()?));
     }
     Some(match target.split_once(".md")? {
-        ("choosing", anchor) => format!("crate{anchor}"),
         ("testing", anchor) => format!("crate::testing{anchor}"),
         (page, anchor) => format!("crate::guide::{}{anchor}", page.replace('-', "_")),
     })

@@ -1,4 +1,5 @@
 //! `cargo bench --bench held`: what held locks cost, and how many one client can hold through a fault. Takes about ten minutes.
+//! With a number, as in `-- 150000`, it only holds so many locks through the restart of a server.
 
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,9 @@ fn main() {
     // `cargo test --benches` starts this program too, but without this argument.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
+    }
+    if let Some(count) = std::env::args().find_map(|argument| argument.parse().ok()) {
+        return in_new_runtime(measure_locks(count, Fault::Restart));
     }
     in_new_runtime(join_all([1, 3, 5].map(measure_idle_lock)));
     for count in [10_000, 60_000, 300_000] {

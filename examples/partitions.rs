@@ -38,7 +38,8 @@ pub(crate) async fn work(
             for partition in 0..PARTITIONS {
                 if owned.len() < share && !owned.contains_key(&partition) {
                     match redlock.fenced_mutex(format!("partition/{partition}")).try_acquire().await {
-                        Ok(guard) => owned.extend(guard.map(|guard| (partition, guard))),
+                        Ok(guard) => _ = owned.insert(partition, guard),
+                        Err(error) if error.is_held() => {}
                         Err(error) => eprintln!("{name}: partition {partition}: {error}"),
                     }
                 }

@@ -34,7 +34,8 @@ fn heap_bytes() -> usize {
 async fn client_after_ten_thousand_locks_uses_no_more_memory() {
     let _alone = alone_in_process().await;
     let cluster = Cluster::start(NODES).await;
-    let redlock = cluster.redlock().await;
+    // The tasks of the client are counted in this runtime.
+    let redlock = cluster.builder().own_thread(false).connect().await.expect("reachable");
     acquire_and_release(&redlock, 0..WARM_UP).await;
     nothing_but_the_client_lives(&cluster).await;
     let before = heap_bytes();
@@ -85,7 +86,7 @@ async fn memory_of_the_process_forgets_old_names_and_clients() {
 fn client_in_an_idle_runtime_collects_no_changes_of_elections() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let (idle, busy) = (runtime(), runtime());
-    let connect = || Redlock::builder().nodes("memory://").namespace("idle").connect();
+    let connect = || Redlock::builder().nodes("memory://").namespace("idle").own_thread(false).connect();
     let _idle_client = idle.block_on(connect()).expect("valid");
     busy.block_on(async {
         let election = connect().await.expect("valid").election("scheduler");

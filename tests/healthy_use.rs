@@ -198,7 +198,11 @@ fn assert_env_logger_hears_only_problems(nodes: &str) {
 #[test]
 fn healthy_use_logs_no_warning() {
     let servers = Runtime::new().expect("a runtime");
-    let server = servers.block_on(Cluster::start(1));
+    let [server, clusters @ ..] = [1, 1, 3].map(|count| servers.block_on(Cluster::start(count)));
+    // `connect` warns while it waits for a new server.
+    let youngest = &clusters[1].servers[2];
+    let uptime = async || youngest.info("server", "uptime_in_seconds").await.parse::<u32>().expect("seconds");
+    servers.block_on(until("the servers can vote", async || uptime().await > 12));
     assert_env_logger_hears_only_problems(&server.addresses().join(","));
 
     let heard = Heard::default();
@@ -208,7 +212,6 @@ fn healthy_use_logs_no_warning() {
         let intended = heard.with("WARN memory:// covers only this process");
         assert_eq!(heard.with("WARN") + heard.with("ERROR"), intended, "{program}: {:#?}", heard.all());
     };
-    let clusters = [1, 3].map(|count| servers.block_on(Cluster::start(count)));
     for cluster in &clusters {
         let nodes = cluster.addresses().join(",");
         run_programs(&nodes, |program| {

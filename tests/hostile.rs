@@ -9,7 +9,7 @@ use harness::pausable::PausableClient;
 use harness::process::memory_kib;
 use harness::size::sized;
 use harness::storm::seed;
-use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, alone_in_process, over, promptly, soon};
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, UnlessHeld, alone_in_process, over, promptly, soon};
 use tokio::time::interval;
 
 /// Allowed growth, because an allocator keeps some free memory. If the client had no limits, each attack would soon use more.
@@ -32,7 +32,7 @@ async fn hostile_node_does_not_harm_a_holder() {
         let other = soon(PROMPT * 2, client.mutex("other").wait_forever().acquire()).await.expect("free");
         // If the machine is busy, the confirmation may be late.
         let _ = other.release().await;
-        let second = promptly(rival.mutex("held").try_acquire()).await;
+        let second = promptly(rival.mutex("held").try_acquire()).await.unless_held();
         assert!(guard.is_valid(), "lost after {:?}", started.elapsed());
         assert!(!matches!(second, Ok(Some(_))), "a second client has the lock");
     }

@@ -17,7 +17,7 @@ fn use_blocking_api() {
     let holder = builder().connect_blocking().expect("the servers run");
     let rival = builder().connect_blocking().expect("the servers run");
     let guard = holder.mutex("blocking").acquire().expect("free");
-    assert!(rival.mutex("blocking").try_acquire().expect("a quorum").is_none());
+    assert!(rival.mutex("blocking").try_acquire().is_err_and(|error| error.is_held()));
     guard.release().expect("held");
     rival.mutex("blocking").acquire().expect("released").release().expect("held");
 }
@@ -28,7 +28,7 @@ async fn use_async_api() {
     let rival = builder().connect().await.expect("the servers run");
     let guard = holder.mutex("async").ttl(SHORT_TTL).acquire().await.expect("free");
     renewed(&guard).await;
-    assert!(rival.mutex("async").try_acquire().await.expect("a quorum").is_none());
+    assert!(rival.mutex("async").try_acquire().await.is_err_and(|error| error.is_held()));
     guard.release().await.expect("held");
 
     let first = holder.election("leader").run(async |leader| leader.term()).await.expect("elected");

@@ -20,8 +20,6 @@ jobs:
       RUSTUP_TOOLCHAIN: 1.95.0 # warnings are errors, and each version of Rust adds some
     steps:
       - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0 # a test also builds an earlier commit
       - uses: mamba-org/setup-micromamba@v3 # the scripts install the servers and tools with it
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run
@@ -47,8 +45,6 @@ jobs:
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v3
       - run: tests/run --all
 
@@ -78,29 +74,6 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - run: cargo check --locked ${{ matrix.arguments }}
-
-  # Programs that were written for this commit must still compile.
-  public-api:
-    if: github.event_name != 'schedule'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45 # it builds each release
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0
-      - uses: taiki-e/install-action@v2
-        with:
-          tool: cargo-semver-checks
-      - run: tail -n +2 tests/released/commits | xargs -n 1 cargo semver-checks --release-type minor --baseline-rev
-      # In the first release, `proclaim` took an `impl Into<String>`. That type now has a name, which breaks no call.
-      # A lint cannot be relaxed for one method, but the step above applies it to all later releases.
-      - name: Compare with the first release
-        run: |
-          cat >>Cargo.toml <<'END'
-          [package.metadata.cargo-semver-checks.lints]
-          method_requires_different_generic_type_params = "warn"
-          END
-          cargo semver-checks --release-type minor --baseline-rev "$(head -n 1 tests/released/commits)"
 
   # Also every night, because vulnerabilities are found in old versions.
   known-vulnerabilities:

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::sync::Mutex;
 
 use redis::aio::MultiplexedConnection;
-use redlock_quorum::Redlock;
+use redlock_quorum::{Redlock, Tried};
 use tokio::time::{Instant, sleep};
 
 use crate::ms;
@@ -31,7 +31,7 @@ impl Client {
     pub(crate) async fn run(&self, name: &str, waits: bool, job: impl Future<Output = ()>) -> bool {
         match self {
             Client::Ours(redlock) if waits => redlock.mutex(name).run(|_| job).await.is_ok(),
-            Client::Ours(redlock) => matches!(redlock.mutex(name).try_run(|_| job).await, Ok(Some(()))),
+            Client::Ours(redlock) => matches!(redlock.mutex(name).try_run(|_| job).await, Ok(Tried::Ran(()))),
             Client::ByHand(client) => client.run(name, waits, job).await,
         }
     }

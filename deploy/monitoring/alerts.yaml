@@ -11,18 +11,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot acquire locks"
           description: >-
-            Too few Redis servers can vote. Start the servers that are down, and check the network. `redlock status` shows the reason
-            for each server.
+            Too few Redis servers can vote. Start the servers that are down, and check the network. A server that keeps evicting keys
+            cannot vote either. `redlock status` shows the reason for each server.
 
       # Servers can refuse locks although they are connected, for example because their memory is full.
       - alert: RedlockCallsFail
-        expr: sum by (job, instance, outcome) (increase(redlock_acquire_total{outcome=~"no_quorum|refused"}[5m])) > 0
+        expr: sum by (job, instance, outcome) (increase(redlock_acquire_total{outcome=~"no_quorum|refused|run_unknown"}[5m])) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} gets no locks: {{ $labels.outcome }}"
           description: >-
-            Too few Redis servers answer, or too many refuse locks. `redlock status` shows the reason for each server, and what to do.
+            Too few Redis servers answer, or too many refuse locks or evict keys. `redlock status` shows the reason for each server, and what to do.
 
       - alert: RedlockNodeCannotVote
         expr: min by (job, node) (redlock_node_can_vote) == 0
@@ -43,6 +43,15 @@ groups:
             The log message "lock lost" names each lock. Check which part of its work is done. Then remove the cause. expired: too few Redis servers
             answered, or the process was paused for longer than the ttl. keys_gone: the locks were deleted, or Redis servers lost
             their data. hold_at_most: the work took longer than this setting allows.
+
+      - alert: RedlockPeriodsMissed
+        expr: sum by (job, group) (increase(redlock_missed_periods_total[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled job of the group {{ $labels.group }} has missed a period"
+          description: >-
+            The log message "scheduled job missed a period" names the job and the period. The job has failed, an earlier run has not
+            ended, or too few Redis servers answered. The period is not made up for.
 
       - alert: RedlockLongWaits
         expr: |

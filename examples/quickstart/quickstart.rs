@@ -16,7 +16,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let guard = alice.mutex("invoices/42").ttl(Duration::from_secs(2)).acquire().await?;
     println!("alice has locked {}", guard.key());
 
-    if bob.mutex("invoices/42").try_acquire().await?.is_none() {
+    if bob.mutex("invoices/42").try_acquire().await.is_err_and(|error| error.is_held()) {
         println!("bob cannot lock it now. The nodes say: {}", bob.mutex("invoices/42").inspect().await?);
     }
 

@@ -14,4 +14,3 @@ pub(crate) mod once;
 pub(crate) mod redlock;
 mod setters;
 mod verbs;
-mod work;

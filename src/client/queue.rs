@@ -19,7 +19,13 @@ use crate::client::context::ClientContext;
 use crate::protocol::time::Instant;
 use crate::protocol::turns::{IdleTurns, SHORT_YIELD, Turns};
 use crate::protocol::wire::Key;
+use crate::system::clock::sleep_until;
 use crate::system::sync::lock;
+
+/// What the callers in a queue share.
+pub(crate) trait Shared: Default + Send + 'static {}
+
+impl<S: Default + Send + 'static> Shared for S {}
 
 /// One lane: a queue for each key. The callers in a queue share an `S`, until none of them waits or has the
 /// turn.
@@ -63,7 +69,7 @@ struct Caller {
 
 /// The place of a caller in a queue. It can outlive the turn: that of a holder stays until its release is
 /// answered.
-pub(crate) struct Position<S: Default> {
+pub(crate) struct Position<S: Shared> {
     queues: Arc<Queues<S>>,
     key: Key,
     queue: Arc<Mutex<Queue<S>>>,
@@ -78,13 +84,15 @@ enum Stage {
     Waiting(u64),
     HasTurn,
     Over,
+    /// Has no caller, and keeps the queue for the next one during a [slice](crate::protocol::turns).
+    Keeping,
 }
 
 /// Too many callers are already waiting.
 #[derive(Debug)]
 pub(crate) struct Full;
 
-impl<S: Default> Queues<S> {
+impl<S: Shared> Queues<S> {
     pub(crate) fn new(context: &Arc<ClientContext>) -> Arc<Self> {
         let (index, attached, idle) = Default::default();
         Arc::new(Queues { context: context.clone(), index, attached, idle })
@@ -204,7 +212,7 @@ impl<S: Default> Queue<S> {
     }
 }
 
-impl<S: Default> Position<S> {
+impl<S: Shared> Position<S> {
     /// Waits for the turn. Fails at once if `max_waiters` callers are already waiting. The one that has the
     /// turn does not count.
     pub(crate) async fn wait_for_turn(&mut self, max_waiters: usize) -> Result<(), Full> {
@@ -235,7 +243,7 @@ impl<S: Default> Position<S> {
     /// Leaves the line, or passes the turn to the next caller.
     pub(crate) fn pass_turn(&mut self) {
         let stage = std::mem::replace(&mut self.stage, Stage::Over);
-        if stage == Stage::Over {
+        if matches!(stage, Stage::Over | Stage::Keeping) {
             return;
         }
         let mut queue = lock(&self.queue);
@@ -271,6 +279,18 @@ impl<S: Default> Position<S> {
             })
     }
 
+    /// Moves this position into a task, which drops it at `until`.
+    fn keep_until(&self, until: Instant) {
+        let Position { queues, key, queue, is_attached, .. } = self;
+        let (queues, key, queue) = (queues.clone(), key.clone(), queue.clone());
+        let mut position = Position { queues, key, queue, stage: Stage::Keeping, is_attached: *is_attached };
+        self.queues.context.runtime.spawn(async move {
+            sleep_until(&*position.queues.context.clock, until).await;
+            position.stage = Stage::Over;
+            drop(position);
+        });
+    }
+
     /// Keeps the turn, but [`wait_until_idle`](Queues::wait_until_idle) no longer waits for this position.
     pub(crate) fn detach(&mut self) {
         if std::mem::take(&mut self.is_attached) && self.queues.attached.fetch_sub(1, Ordering::SeqCst) == 1 {
@@ -279,11 +299,21 @@ impl<S: Default> Position<S> {
     }
 }
 
-impl<S: Default> Drop for Position<S> {
+impl<S: Shared> Drop for Position<S> {
     fn drop(&mut self) {
+        // A runtime that ends drops the task before its time. It would also drop the next one at once.
+        let may_keep = self.stage != Stage::Keeping;
         self.pass_turn();
         let mut index = lock(&self.queues.index);
         let mut queue = lock(&self.queue);
+        if may_keep
+            && queue.positions == 1
+            && let Some(until) = queue.turns.kept_until()
+            && self.queues.context.clock.now() < until
+        {
+            drop((queue, index));
+            return self.keep_until(until);
+        }
         queue.positions -= 1;
         let is_last = queue.positions == 0 && !self.key.is_shared();
         if is_last {

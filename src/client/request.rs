@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::client::Client;
 use crate::client::claim::{CheckedLock, Purpose};
 use crate::error::{AcquireError, SettingsError};
-use crate::protocol::settings::{LockOptions, check_namespace, check_resource, check_signature};
+use crate::protocol::settings::{LockOptions, check_group, check_namespace, check_resource, check_signature};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Key, Signature, Usage};
 
@@ -87,6 +87,7 @@ impl LockRequest {
         let LockRequest { client, namespace, resource, options, holder, metadata, .. } = self;
         check_namespace(namespace)?;
         check_resource(resource)?;
+        check_group(&self.group)?;
         let key = self.key();
         let config = match options {
             Some(options) => {

@@ -1,61 +1,53 @@
 //! Reads the settings of a client from environment variables.
 
+use std::env::VarError;
+
 use super::client::{ClientConfig, Warning};
-use super::names::{NAMES, NODES, misspelled_variables};
+use super::names::{CORRECTION, NAMES, NAMESPACE, NODES};
 use super::node::Nodes;
+use super::shown::HIDDEN;
 use super::value::Text;
+use super::variables::Variables;
 use crate::protocol::text::SettingsError;
+
+const QUOTES: &str = "a shell removes quotes, but docker run --env-file keeps them";
 
 impl ClientConfig {
     pub(crate) fn from_env() -> Result<Self, SettingsError> {
-        let misspelled: Vec<_> = misspelled_variables().collect();
-        let nodes = std::env::var(NODES).map_err(|error| {
-            if let std::env::VarError::NotUnicode(_) = error {
-                // The text may contain a password.
-                return SettingsError::new(NODES, "***", format_args!("UTF-8 text"));
-            }
-            let similar = misspelled.iter().find(|(_, meant)| *meant == NODES);
-            let similar = similar.map_or_else(String::new, |(name, _)| format!(" ({name} is set instead)"));
-            SettingsError::new(NODES, "", format_args!("a list of nodes, separated by commas{similar}"))
+        let variables = Variables::of_process();
+        variables.check_nodes()?;
+        let nodes = read(NODES)?.ok_or_else(|| {
+            SettingsError::new(NODES, "", format_args!("a list of nodes, separated by commas"))
         })?;
-        let mut warnings: Vec<_> = misspelled
-            .iter()
-            .map(|(name, meant)| {
-                let what = format!("the variable {name} has no effect: the setting is {meant}");
-                Warning::new(what, "correct the name of the variable, or remove it")
-            })
-            .collect();
-        // For example `$FIRST,$SECOND,$THIRD`, if one of them is not set.
-        let listed = nodes.trim().trim_end_matches(',');
-        if !listed.is_empty() && listed.split(',').any(|address| address.trim().is_empty()) {
-            let what = format!("an address is missing between the commas of {NODES}");
-            warnings.push(Warning::new(what, "all clients must use the same servers: add the address"));
-        }
         let mut config = ClientConfig {
             nodes: Nodes::from(nodes).0,
             nodes_variable: Some(NODES),
+            environment_warnings: variables.warnings(),
             ..ClientConfig::default()
         };
         for (setting, variable) in NAMES {
-            match std::env::var(variable) {
-                Ok(text) => {
-                    config.set(setting, &Text { name: variable, text: &text })?;
-                    if text.len() > 1 && text.starts_with(['"', '\'']) && text.ends_with(['"', '\'']) {
-                        let what = format!("the quotes in {variable} are a part of its text");
-                        warnings.push(Warning::new(
-                            what,
-                            "a shell removes quotes, but docker run --env-file keeps them: remove them in all clients together",
-                        ));
-                    }
+            let Some(text) = read(variable)? else { continue };
+            let value = Text { name: variable, text: &text };
+            config.set(setting, &value)?;
+            if text.len() > 1 && text.starts_with(['"', '\'']) && text.ends_with(['"', '\'']) {
+                if variable == NAMESPACE {
+                    return Err(value.refused(&format!(
+                        "without quotes: {QUOTES}. Only a settings file can name a namespace with quotes. {CORRECTION}"
+                    )));
                 }
-                Err(std::env::VarError::NotPresent) => {}
-                Err(std::env::VarError::NotUnicode(text)) => {
-                    return Err(Text { name: variable, text: &text.to_string_lossy() }.refused("UTF-8 text"));
-                }
+                let what = format!("the quotes in {variable} are a part of its text");
+                config.environment_warnings.push(Warning::new(what, QUOTES));
             }
         }
-        config.environment_warnings = warnings;
-        config.has_empty_variable = std::env::var_os("REDLOCK_NAMESPACE").is_some_and(|text| text.is_empty());
+        variables.check_keys(&config.namespace)?;
         Ok(config)
+    }
+}
+
+fn read(variable: &'static str) -> Result<Option<String>, SettingsError> {
+    match std::env::var(variable) {
+        Ok(text) => Ok(Some(text)),
+        Err(VarError::NotPresent) => Ok(None),
+        Err(VarError::NotUnicode(_)) => Err(SettingsError::new(variable, HIDDEN, format_args!("UTF-8 text"))),
     }
 }

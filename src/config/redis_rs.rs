@@ -33,7 +33,7 @@ impl From<&ConnectionInfo> for NodeConfig {
                 database: Some(login.db()),
                 ..NodeConfig::new(address)
             },
-            Err(error) => NodeConfig { unsupported: Some(error), ..NodeConfig::new("") },
+            Err(error) => NodeConfig::refused(error),
         }
     }
 }
@@ -89,13 +89,7 @@ fn address(address: &ConnectionAddr) -> Result<String, SettingsError> {
             let path: String = path.as_os_str().as_encoded_bytes().iter().map(escape).collect();
             return Ok(format!("redis+unix://{path}"));
         }
-        other => {
-            return refused(
-                "addr",
-                &other.to_string(),
-                "a host and a port, or the absolute path of a socket",
-            );
-        }
+        _ => return refused("addr", "***", "a host and a port, or the absolute path of a socket"),
     };
     match host {
         // It may be a whole URL, with a password.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::protocol::restart_check::{Identity, InfoReply, Promotion};
 use crate::protocol::wire::{Refusal, Unknown};
+use crate::protocol::witness::Loss;
 
 /// The state of a node, for diagnostics.
 #[derive(Clone, Debug)]
@@ -25,6 +26,7 @@ pub(crate) enum Facts {
         is_in_replicated_cluster: bool,
         /// Why the server refuses a command that each lock needs. `None` if it accepts all of them.
         refusal: Option<Refusal>,
+        witness: WitnessFacts,
         /// What the server reports about itself, or why it reports nothing.
         info: Result<Box<ServerInfo>, Unknown>,
     },
@@ -35,6 +37,20 @@ impl Facts {
         let (Facts::Down { sentinels, .. } | Facts::Up { sentinels, .. }) = self;
         sentinels
     }
+}
+
+/// What the [witness](crate::protocol::witness) of a node means for plain locks.
+#[derive(Clone, Debug)]
+pub(crate) enum WitnessFacts {
+    /// It delays no lock, or its state is unknown.
+    Ready,
+    Young {
+        ready_in: Duration,
+        loss: Loss,
+    },
+    /// It is missing or outdated, and this client only reads. The wait begins when another one connects.
+    Unwritten(Loss),
+    Refused(Refusal),
 }
 
 /// How long a diagnosis waits for a Sentinel that has not replied yet. After that, it counts as silent.
@@ -113,6 +129,12 @@ pub(crate) struct ServerInfo {
     pub run_id: Option<String>,
     /// Identifies the history of writes.
     pub replication_id: Option<String>,
+    /// The history that this one continues, if the server was promoted, or has restarted with replicas.
+    pub former_replication_id: Option<String>,
+    /// `false` only if the server reports that this process has received nothing from a master.
+    pub may_have_replicated: bool,
+    /// The server has a replica, or has recently had one.
+    pub has_backlog: bool,
     /// The time since the process started.
     pub uptime: Option<Duration>,
     /// What the server stores on disk, as text for users.
@@ -125,9 +147,8 @@ pub(crate) struct ServerInfo {
     pub replicas: Option<u64>,
     /// `min-replicas-to-write` is set, so the server refuses locks without a replica.
     pub needs_replica: bool,
-    /// See [`InfoReply`] for this field and the next two.
+    /// See [`InfoReply`] for this field and the next.
     pub started_with_data: bool,
-    pub started_unavailable: bool,
     pub always_master: bool,
     pub durability: Durability,
     /// The server has probably not replayed all of its append-only file. `false` proves nothing.
@@ -143,7 +164,7 @@ pub(crate) enum Durability {
     Confirmed,
     /// The server does not show its settings, so the client trusts the option.
     Unchecked,
-    /// The client ignores the option, because of the setting that this names.
+    /// The client ignores the option, for this reason.
     Contradicted(String),
 }
 
@@ -174,7 +195,7 @@ impl ServerInfo {
         (policy != "noeviction" && self.has_memory_limit != Some(false)).then_some(policy)
     }
 
-    fn identity(&self) -> Option<Identity> {
+    pub(crate) fn identity(&self) -> Option<Identity> {
         Some(Identity {
             run_id: self.run_id.as_deref()?.into(),
             replication_id: self.replication_id.as_deref().unwrap_or_default().into(),
@@ -187,17 +208,11 @@ impl ServerInfo {
     }
 
     /// Returns what restart protection decides from. `None` without a `run_id`.
-    pub(crate) fn for_restart_check(
-        &self,
-        promotion: Option<Promotion>,
-        is_remote: bool,
-    ) -> Option<InfoReply> {
+    pub(crate) fn for_restart_check(&self, promotion: Option<Promotion>) -> Option<InfoReply> {
         Some(InfoReply {
             identity: self.identity()?,
             uptime: self.uptime,
             started_with_data: self.started_with_data,
-            started_unavailable: self.started_unavailable,
-            is_remote,
             always_master: self.always_master,
             promotion,
         })

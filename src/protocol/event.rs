@@ -41,7 +41,7 @@ pub enum Event {
     KeyChanged,
     /// Sent to a holder after a node was connected again, because it may have restarted and lost its keys.
     /// Also sent soon after a win in which a node denied its vote. The claim checks all nodes at once, and
-    /// sets missing keys again.
+    /// sets missing keys again. If the lock is renewed, this is an early renewal.
     RestoreKeys,
     /// A node reports that the lock is free, and that this claim is the next waiter. Both can be wrong, so
     /// the notification is not a vote: the claim tries again, or asks who holds the lock.

@@ -14,6 +14,7 @@
 use std::time::Duration;
 
 use super::quorum::Quorum;
+use super::reservation::is_reservation;
 use super::round::Round;
 use super::wire::{Answer, KeyState, Proclamation, Value};
 
@@ -27,6 +28,9 @@ pub enum Reading {
     Open,
     /// There is no leader.
     Nobody,
+    /// One client holds the lock on a majority, but no node has shown its proclamation. It may not have
+    /// stored one yet, or the nodes may have refused it, for example because they are full.
+    WithoutTerm(Value),
     /// One client holds the lock on a majority, and has stored a proclamation.
     Leader {
         value: Value,
@@ -62,7 +66,9 @@ impl Reading {
             }
             // Another node may have the proclamation.
             None if round.answers().any(|answer| answer.is_none()) => Reading::Open,
-            None => Reading::Nobody,
+            // Other libraries have no terms.
+            None if value.holder().is_none() => Reading::Nobody,
+            None => Reading::WithoutTerm(value.clone()),
         }
     }
 }
@@ -76,6 +82,7 @@ fn last_of_majority(expiries: impl Iterator<Item = Option<Duration>>, quorum: Qu
 
 fn shown(answer: &Answer) -> Option<(&KeyState, Option<&Proclamation>)> {
     match answer {
+        Answer::Followed(sighting, _) if is_reservation(&sighting.value) => None,
         Answer::Followed(sighting, proclaimed) => Some((sighting, proclaimed.as_ref())),
         _ => None,
     }
@@ -126,6 +133,7 @@ mod tests {
         match Reading::of(&round, quorum) {
             Reading::Open => "open".to_owned(),
             Reading::Nobody => "nobody".to_owned(),
+            Reading::WithoutTerm(_) => "no term".to_owned(),
             Reading::Leader { value, proclaimed, ends_in } => {
                 let said = proclaimed.by(&value).expect("its own");
                 let letter = char::from(value.as_bytes()[31]);
@@ -157,12 +165,12 @@ mod tests {
             ("? ? ?", "open"),
             // The holder has not stored a proclamation: it may not know yet that it has won.
             ("a a .", "open"),
-            ("a a a", "nobody"),
-            ("a a -", "nobody"),
+            ("a a a", "no term"),
+            ("a a -", "no term"),
             ("a a a1", "1 1 7 2s"),
             // Nodes that cannot vote yet are included.
             ("~a1 ~a1 -", "1 1 7 1s"),
-            ("~a ~a ~a", "nobody"),
+            ("~a ~a ~a", "no term"),
         ] {
             assert_eq!(reading(nodes), expected, "{nodes}");
         }

@@ -42,7 +42,14 @@ fn new_job(lifetime: Lifetime) -> JobRun {
     let names = ["n1".into(), "n2".into(), "n3".into()].into();
     let config = LockOptions::default().check(&names).expect("the default settings");
     let key = Key::of_lock("", b"record");
-    let record = RecordKey { key, lifetime, holder: "me".into(), clock_origin: Duration::ZERO };
+    let record = RecordKey {
+        key,
+        lifetime,
+        span: Duration::from_secs(60),
+        called_at: Instant::default(),
+        holder: "me".into(),
+        clock_origin: Duration::ZERO,
+    };
     JobRun::new(at(0), record, false, config.ttl, &config)
 }
 
@@ -230,4 +237,18 @@ fn blind_watch_stays_blind_when_the_quorum_is_back() {
         watch.receive(&round_at(at(asked_at), &[Missing, Missing]), Quorum::of(3), at(asked_at + 1));
     }
     assert_eq!(watch.blind_for(at(311)), Some(Duration::from_secs(300)));
+}
+
+#[test]
+fn record_is_forced_only_for_a_finished_job_that_full_servers_keep_from_a_majority() {
+    const FULL: Answer = Answer::Unknown(Unknown::Refused(Refusal::OutOfMemory));
+    let is_forced = |job: &JobRun| job.command(0).expect("it still writes").key().is_forced();
+    assert!(!is_forced(&successful_job()));
+    assert!(!is_forced(&after(successful_job(), &[Restored, DOWN, DOWN])));
+    assert!(!is_forced(&after(job_that_records_first(), &[FULL; 3])));
+    let refusals = [Restored, FULL, DOWN];
+    let forced = after(successful_job(), &refusals);
+    assert!(is_forced(&forced));
+    // Only the first repetition needs no pause.
+    assert!(successful_job().is_answered(&round(&refusals)) && !forced.is_answered(&round(&refusals)));
 }

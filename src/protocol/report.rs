@@ -388,6 +388,8 @@ impl NodeReply {
             Answer::Proclaimed => "stored",
             Answer::Seen(Some(_)) | Answer::OnWaitList(Some(_)) | Answer::Followed(..) => "locked",
             Answer::Seen(None) | Answer::OnWaitList(None) | Answer::Removed(None) => "free",
+            Answer::Queued(report) => report.key.as_ref().map_or("free", |_| "locked"),
+            Answer::MayBeEvicted { .. } => "may have evicted the record",
             Answer::LeftWaitList => "removed from the wait list",
             Answer::Removed(Some(_)) => "deleted",
             Answer::Unknown(unknown) => unknown.kind(),

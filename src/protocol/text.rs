@@ -32,22 +32,24 @@ pub fn printable(text: &str) -> String {
     shown
 }
 
-/// Formats a name or a value from Redis, which can contain any bytes, like [`printable`]. Bytes that are not
-/// UTF-8 are shown as `\xff`.
-pub fn printable_bytes(bytes: &[u8]) -> String {
+/// Formats a name or a value, which can contain any bytes, like [`printable`], and puts it in quotes. Its own
+/// quotes and backslashes are escaped, so that it cannot end its field in a log. Bytes that are not UTF-8 are
+/// shown as `\xff`.
+pub fn quoted(bytes: &[u8]) -> String {
     let mut text = String::new();
     // Longer texts are cut by `printable`, so their ends are not needed.
     for chunk in bytes[..bytes.len().min(1_000)].utf8_chunks() {
-        text.push_str(chunk.valid());
+        text.push_str(&chunk.valid().replace('\\', r"\\").replace('"', "\\\""));
         text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
     }
-    printable(&text)
+    format!("\"{}\"", printable(&text))
 }
 
 /// An invalid setting. Nothing was sent.
 ///
 /// `{}` prints the name, the value and the limit: `ttl is 0ns, but must be at least 1ms`. If the
 /// setting belongs to one of several nodes, the message begins with its place in the list: `node 2 of 3: `.
+/// `***` stands for a part of an address or a path that could be a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SettingsError {
     field: &'static str,
@@ -77,7 +79,7 @@ impl SettingsError {
         self.field
     }
 
-    /// The invalid value. A password in it is hidden.
+    /// The invalid value. Of an address, only the scheme: `redis://***`.
     pub fn value(&self) -> &str {
         &self.value
     }
@@ -130,6 +132,13 @@ impl Shown for Duration {
     }
 }
 
+/// Words in place of a value, such as `not set`. They get no quotes.
+impl Shown for fmt::Arguments<'_> {
+    fn shown(self) -> String {
+        self.to_string()
+    }
+}
+
 impl Shown for usize {
     fn shown(self) -> String {
         self.to_string()
@@ -138,7 +147,19 @@ impl Shown for usize {
 
 impl Shown for &str {
     fn shown(self) -> String {
-        format!("\"{}\"", printable(self))
+        quoted(self.as_bytes())
+    }
+}
+
+/// The text of a setting. An address can end up in any, as in an env file that lacks a newline.
+pub(crate) struct UnlessSecret<'a>(pub(crate) &'a str);
+
+impl Shown for UnlessSecret<'_> {
+    fn shown(self) -> String {
+        if self.0.contains(['@', '=']) {
+            return "hidden, because with its @ or = it may contain a password".to_owned();
+        }
+        self.0.shown()
     }
 }
 
@@ -146,6 +167,30 @@ impl Shown for String {
     fn shown(self) -> String {
         self.as_str().shown()
     }
+}
+
+/// Formats a number of seconds since 1970 as date and time.
+pub fn in_utc(seconds: u64) -> String {
+    // Any client can write a record. No date has more digits than this.
+    let seconds = seconds.min(253_402_300_799);
+    let (mut days, time) = (seconds / 86_400, seconds % 86_400);
+    let is_leap = |year: u64| year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
+    let mut year = 1970;
+    while days >= 365 + u64::from(is_leap(year)) {
+        days -= 365 + u64::from(is_leap(year));
+        year += 1;
+    }
+    let february = 28 + u64::from(is_leap(year));
+    let mut month = 1;
+    for length in [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30] {
+        if days < length {
+            break;
+        }
+        days -= length;
+        month += 1;
+    }
+    let (hour, minute, second) = (time / 3_600, time / 60 % 60, time % 60);
+    format!("{year}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02} UTC", days + 1)
 }
 
 #[cfg(test)]
@@ -167,12 +212,28 @@ mod tests {
     }
 
     #[test]
-    fn printable_bytes_show_letters_and_escape_the_rest() {
-        assert_eq!(printable_bytes("redlock:Büro 7".as_bytes()), "redlock:Büro 7");
-        assert_eq!(printable_bytes(b"a\xff\n\xc3"), "a\\xff\\n\\xc3");
+    fn quoted_bytes_show_letters_and_escape_the_rest() {
+        assert_eq!(quoted("redlock:Büro 7".as_bytes()), r#""redlock:Büro 7""#);
+        assert_eq!(quoted(b"a\xff\n\xc3"), r#""a\xff\n\xc3""#);
+        assert_eq!(quoted(br#"a" b="c\"#), r#""a\" b=\"c\\""#);
         for letter in ["a", "é", "€", "🔒"] {
-            let shown = printable_bytes(letter.repeat(70_000).as_bytes());
-            assert_eq!(shown, letter.repeat(200) + "..");
+            let shown = quoted(letter.repeat(70_000).as_bytes());
+            assert_eq!(shown, format!("\"{}..\"", letter.repeat(200)));
+        }
+    }
+
+    #[test]
+    fn time_of_a_record_is_shown_as_a_date() {
+        for (seconds, shown) in [
+            (0, "1970-01-01 00:00:00 UTC"),
+            (951_782_399, "2000-02-28 23:59:59 UTC"),
+            (951_782_400, "2000-02-29 00:00:00 UTC"),
+            (1_798_761_599, "2026-12-31 23:59:59 UTC"),
+            (1_798_761_600, "2027-01-01 00:00:00 UTC"),
+            (4_107_542_400, "2100-03-01 00:00:00 UTC"),
+            (u64::MAX, "9999-12-31 23:59:59 UTC"),
+        ] {
+            assert_eq!(in_utc(seconds), shown);
         }
     }
 }

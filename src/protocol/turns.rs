@@ -12,11 +12,16 @@
 //! client. If other clients are waiting, such a series ends after `MAX_HAND_OFFS` hand-offs or after
 //! `MAX_SERIES`. Then the nodes notify one of them.
 //!
-//! **Yield.** After a release that has notified a waiter, a client that wants the lock again yields for about
-//! one of its own round trips. That is too short for a waiter that is further from the nodes. So a client
-//! that has been busy with the lock for `MAX_BUSY_TIME` yields for up to `LONG_YIELD`. The release of the
-//! other client ends this early. The waiter may be paused, or may have come and gone unseen. After such a
-//! yield in vain, the busy time starts again, which limits the cost.
+//! **Slice.** Next to the nodes, waking another process costs more than a short use of the lock. So a client
+//! whose whole cycle is shorter than `MAX_CYCLE` hands the lock off to its own next call, for one `SLICE`. If
+//! it stays away for `MAX_ABSENCE`, the lock goes on.
+//!
+//! **Yield.** A permit has no [reservation](super::reservation). After a release that has notified a waiter, a
+//! client that wants the permit again yields for about one of its own round trips. That is too short for a
+//! waiter that is further from the nodes. So a client that has been busy with it for `MAX_BUSY_TIME` yields
+//! for up to `LONG_YIELD`. The release of the other client ends this early. The waiter may be paused, or may
+//! have come and gone unseen. After such a yield in vain, the busy time starts again, which limits the cost.
+//! For any other lock, a yield only means that the client joins the queue without a first attempt.
 
 use std::time::Duration;
 
@@ -28,6 +33,13 @@ const MAX_HAND_OFFS: u32 = 16;
 /// After this time, there are no more hand-offs while other clients wait. Otherwise they would wait for 16
 /// long jobs.
 const MAX_SERIES: Duration = Duration::from_millis(100);
+
+/// Two round trips, the hold, and the time until the next call.
+const MAX_CYCLE: Duration = Duration::from_micros(500);
+
+const SLICE: Duration = Duration::from_millis(5);
+
+const MAX_ABSENCE: Duration = Duration::from_millis(1);
 
 /// A nearby client that was notified usually acquires the lock within this time.
 pub const SHORT_YIELD: Duration = Duration::from_millis(5);
@@ -60,6 +72,26 @@ pub struct Turns {
     waiters: Waiters,
     /// The *busy time* since then is the time with local callers, minus the time without.
     busy_since: Instant,
+    round_trip: Duration,
+    /// A hand-over wakes other processes, which slows down its round trips. So a cycle counts this one.
+    fastest_round_trip: Duration,
+    /// When the nodes last answered a release.
+    released_at: Option<Instant>,
+    /// When the present cycle would have begun without the wait for other clients.
+    cycle_began: Option<Instant>,
+    /// When this client last got the lock from another one.
+    slice_began: Instant,
+    /// The last release has kept the lock for a caller that has not come yet.
+    expects_caller: bool,
+}
+
+/// How a caller has got a lock that has a queue on the nodes.
+pub struct Win {
+    pub waits_since: Instant,
+    pub at: Instant,
+    pub round_trip: Duration,
+    /// Another client had the lock first.
+    pub has_waited: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -101,6 +133,12 @@ impl Turns {
             others_wait: false,
             waiters: Waiters::NeverSeen,
             busy_since: now,
+            round_trip: Duration::ZERO,
+            fastest_round_trip: Duration::MAX,
+            released_at: None,
+            cycle_began: None,
+            slice_began: now,
+            expects_caller: false,
         }
     }
 
@@ -112,6 +150,21 @@ impl Turns {
 
     pub fn after_last_turn(&self, arrival: Instant) -> Instant {
         self.last_turn.map_or(arrival, |last_turn| last_turn.max(arrival))
+    }
+
+    pub fn record_win(&mut self, Win { waits_since, at, round_trip, has_waited }: Win) {
+        self.round_trip = round_trip;
+        self.fastest_round_trip = self.fastest_round_trip.min(round_trip);
+        let absence = self.released_at.map(|released_at| waits_since.since(released_at));
+        self.cycle_began = absence.map(|absence| at - self.fastest_round_trip * 2 - absence);
+        if has_waited || !self.has_handed_off() {
+            self.slice_began = at;
+        }
+    }
+
+    /// Returns how long the last attempt that won has taken.
+    pub fn round_trip(&self) -> Duration {
+        self.round_trip
     }
 
     /// A caller has had the lock.
@@ -128,7 +181,7 @@ impl Turns {
     /// this time are passed over.
     pub fn leave(&mut self, now: impl FnOnce() -> Instant) -> Option<Instant> {
         let (Asking { arrival, since }, now) = (self.asking.take()?, now());
-        let full_turn = FULL_TURN.min(now.since(arrival) / 2);
+        let full_turn = FULL_TURN.min(now.since(arrival) * 3 / 4);
         self.short_turns = self.short_turns.saturating_add(u32::from(now.since(since) < full_turn));
         (self.short_turns >= MAX_SHORT_TURNS).then_some(arrival + full_turn)
     }
@@ -138,7 +191,12 @@ impl Turns {
     pub fn decide_hand_off(&mut self, has_next_caller: bool, now: Instant) -> bool {
         let Series { began, hand_offs } = self.series.unwrap_or(Series { began: now, hand_offs: 0 });
         let is_within_limits = hand_offs < MAX_HAND_OFFS && now.since(began) < MAX_SERIES;
-        let hands_off = has_next_caller && (!self.others_wait || is_within_limits);
+        // A paused clock would never end the slice.
+        let is_short = |began: Instant| began < now && now < began + MAX_CYCLE;
+        let is_quick = self.cycle_began.take().is_some_and(is_short);
+        self.expects_caller =
+            !has_next_caller && self.others_wait && is_quick && now < self.slice_began + SLICE;
+        let hands_off = self.expects_caller || has_next_caller && (!self.others_wait || is_within_limits);
         self.series = hands_off.then_some(Series { began, hand_offs: hand_offs.saturating_add(1) });
         hands_off
     }
@@ -154,7 +212,17 @@ impl Turns {
         self.series.is_some()
     }
 
-    /// Stores whether other clients wait, as reported by a release.
+    /// Returns until when the lock is kept for the next call of this client.
+    pub fn kept_until(&self) -> Option<Instant> {
+        self.last_turn.filter(|_| self.expects_caller).map(|last_turn| last_turn + MAX_ABSENCE)
+    }
+
+    /// The nodes have answered a release.
+    pub fn record_release(&mut self, others_wait: bool, now: Instant) {
+        self.released_at = Some(now);
+        self.record_waiters(others_wait);
+    }
+
     pub fn record_waiters(&mut self, others_wait: bool) {
         self.others_wait = others_wait;
         if others_wait {
@@ -201,6 +269,7 @@ impl IdleTurns {
             place: None,
             short_turns: 0,
             series: None,
+            expects_caller: false,
             busy_since: (self.turns.busy_since + pause * 2).min(now),
             ..self.turns
         };
@@ -229,6 +298,36 @@ mod tests {
         assert!(turns.decide_hand_off(true, START));
         assert_eq!(turns.yield_time(|| START), None, "after a hand-off, the next caller goes first");
         assert!(!turns.decide_hand_off(true, START + MAX_SERIES));
+    }
+
+    /// Returns how many releases in a row keep the lock for a client that returns at once.
+    fn turns_in_a_slice(others_wait: bool, cycle: Duration) -> usize {
+        let (mut turns, mut now) = (Turns::new(START), START);
+        let keeps = |_: &usize| {
+            let round_trip = cycle / 2;
+            turns.record_release(others_wait, now + round_trip);
+            turns.record_win(Win {
+                waits_since: now + round_trip,
+                at: now + cycle,
+                round_trip,
+                has_waited: false,
+            });
+            now = now + cycle;
+            turns.end_turn(now);
+            let hands_off = turns.decide_hand_off(false, now);
+            assert_eq!(turns.kept_until(), hands_off.then_some(now + MAX_ABSENCE));
+            hands_off
+        };
+        (0..1_000).take_while(keeps).count()
+    }
+
+    /// Guarantee: Fair share
+    #[test]
+    fn only_a_quick_client_gets_a_slice() {
+        assert_eq!(turns_in_a_slice(true, SLICE / 25), 25);
+        assert_eq!(turns_in_a_slice(true, MAX_CYCLE), 0);
+        assert_eq!(turns_in_a_slice(true, Duration::ZERO), 0, "the clock is paused");
+        assert_eq!(turns_in_a_slice(false, SLICE / 25), 0, "no other client waits");
     }
 
     #[test]

@@ -37,10 +37,56 @@ pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
 
 /// Reads a file of at most `limit` bytes. Also ends for a device or a pipe, whose size is unknown.
 pub(crate) fn read_file(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+    read_all(&File::open(path)?, limit)
+}
+
+/// Like [`read_file`], for a caller that has no timeout. Fails for a named pipe without a writer, for which
+/// `open` would wait forever.
+#[cfg(feature = "tls-no-provider")]
+pub(crate) fn read_settings_file(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+    #[cfg(unix)]
+    if std::os::unix::fs::FileTypeExt::is_fifo(&path.metadata()?.file_type()) {
+        return read_pipe(path, limit);
+    }
+    read_file(path, limit)
+}
+
+#[cfg(all(unix, feature = "tls-no-provider"))]
+fn read_pipe(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+    use std::time::{Duration, Instant};
+
+    use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
+
+    /// A script may start the writer and this process together.
+    const MAX_WAIT: Duration = Duration::from_secs(2);
+    let pipe = File::from(open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?);
+    // A read now waits for a slow writer, but returns nothing while there is no writer.
+    fcntl_setfl(&pipe, OFlags::empty())?;
+    let start = Instant::now();
+    loop {
+        let bytes = read_all(&pipe, limit)?;
+        if !bytes.is_empty() {
+            return Ok(bytes);
+        }
+        if start.elapsed() > MAX_WAIT {
+            return Err(io::Error::other(format!(
+                "it is a pipe, and nothing has written to it for {MAX_WAIT:?}"
+            )));
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn read_all(file: &File, limit: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes)?;
+    file.take(limit as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > limit {
         return Err(io::Error::other(format!("it is too large, and must be at most {limit} bytes")));
     }
     Ok(bytes)
+}
+
+/// Decodes the contents of a file.
+pub(crate) fn as_text(bytes: Vec<u8>) -> io::Result<String> {
+    String::from_utf8(bytes).map_err(|_| io::Error::other("save it as UTF-8"))
 }

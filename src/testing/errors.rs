@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{Held, SettingsError};
+use crate::error::{Held, LossCause, LostError, SettingsError};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::report::{NodeReport, Report};
 use crate::protocol::settings::DEFAULT_NAMESPACE;
@@ -25,6 +25,20 @@ use crate::protocol::wire::{Answer, Key, LeaseId, Signature, Unknown, Value};
 pub fn held_by(holder: &str) -> Held {
     let value = Value::new(LeaseId(0), &Signature::new(holder, None));
     Held::remotely(Some(value), report(&Answer::Denied).about(&Key::of_lock(DEFAULT_NAMESPACE, b"fake")))
+}
+
+/// Describes the loss of a lock in the default namespace, for a fake that returns
+/// [`RunError::Lost`](crate::RunError::Lost).
+///
+/// ```
+/// use redlock_quorum::testing::lost;
+/// use redlock_quorum::{LossCause, RunError};
+///
+/// let error = RunError::Lost(lost("invoices/42", LossCause::Expired));
+/// assert!(error.to_string().starts_with("the lock \"redlock:invoices/42\" was lost"));
+/// ```
+pub fn lost(resource: &str, cause: LossCause) -> LostError {
+    LostError { key: Key::of_lock(DEFAULT_NAMESPACE, resource.as_bytes()), cause }
 }
 
 /// Creates a report about three nodes that did not answer, for a fake that returns an error with a

@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::errors::{held_by, invalid_setting, no_answers};
+pub use self::errors::{held_by, invalid_setting, lost, no_answers};
 pub use self::plan::{FaultKind, FaultPlan, Faults};
 #[cfg(feature = "simulation")]
 pub(crate) use self::processes::refuse_servers_in_a_process;
@@ -52,7 +52,7 @@ use crate::system::sync::lock;
 /// let (one, other) = (nodes.redlock(), nodes.redlock());
 ///
 /// let guard = one.mutex("invoices/42").acquire().await?;
-/// assert!(other.mutex("invoices/42").try_acquire().await?.is_none());
+/// assert!(other.mutex("invoices/42").try_acquire().await.is_err_and(|error| error.is_held()));
 ///
 /// nodes.stop(1); // a majority is still running
 /// assert!(guard.is_valid());
@@ -60,16 +60,16 @@ use crate::system::sync::lock;
 /// # }
 /// ```
 ///
-/// With `new` and `seeded`, a restarted node can vote for plain locks immediately, without
+/// With `new` and `seeded`, a node that has lost data can vote for plain locks immediately, without
 /// [restart protection](crate::RestartProtection). So two clients can hold the same lock. To test failures,
 /// use [`like_production`](MemoryNodes::like_production).
 ///
 /// | to simulate | call |
 /// |---|---|
 /// | another client holds the lock | [`hold`](Self::hold) |
-/// | an operator deletes the lock, so another client can get it, too | [`lose`](Self::lose) |
+/// | an operator deletes the lock, so another client can get it, too | [`lose`](Self::lose), [`lose_on`](Self::lose_on) |
 /// | a node is down, hangs, or its replies are lost | [`stop`](Self::stop), [`stall`](Self::stall) or [`drop_replies`](Self::drop_replies), then [`start`](Self::start) |
-/// | a node loses its data | [`restart_empty`](Self::restart_empty) |
+/// | a node loses data | [`restart_empty`](Self::restart_empty), [`flush`](Self::flush), [`evict`](Self::evict) |
 /// | a slow network | [`delay`](Self::delay) |
 /// | a partition between one client and some nodes | [`partition`](Self::partition), then [`reconnect`](Self::reconnect) |
 /// | random faults of a minority of the nodes | [`disturb`](Self::disturb) |
@@ -105,14 +105,15 @@ impl MemoryNodes {
     /// test what your code does when nodes fail. As with [`seeded`](MemoryNodes::seeded), the same seed
     /// repeats a test.
     ///
-    /// The nodes have been running for long, so the first plain lock needs no wait. But the first fenced lock
-    /// or election in a namespace waits for `max_ttl` if a node is down: acquire one before you stop a node,
-    /// or call [`bootstrap`](Redlock::bootstrap). The differences from [`new`](MemoryNodes::new):
+    /// The nodes have been running for long, so the first plain lock needs no wait. The first fenced lock or
+    /// election in a namespace always waits for `max_ttl` on real servers. Here it waits only if a node is
+    /// down or has lost data: acquire one before the fault, or call [`bootstrap`](Redlock::bootstrap). The
+    /// differences from [`new`](MemoryNodes::new):
     ///
-    /// * A node that was stopped or restarted may have lost a lock. So it cannot vote for new locks until
-    ///   [`max_ttl`](RedlockBuilder::max_ttl) has passed, unless the client's
-    ///   [restart protection](crate::RestartProtection) allows it. If too few nodes can vote, clients wait or
-    ///   get [`NotReady`](crate::AcquireError::NotReady).
+    /// * A node that was stopped, restarted or flushed, or has evicted a key, may have lost a lock. So it
+    ///   cannot vote for new locks until [`max_ttl`](RedlockBuilder::max_ttl) has passed, unless
+    ///   [restart protection](crate::RestartProtection) is off. If too few nodes can vote, clients wait or get
+    ///   [`NotReady`](crate::AcquireError::NotReady).
     /// * A holder needs no renewal to learn that a node has restarted or, unless it is a reader, that its
     ///   keys were deleted.
     /// * The observers of an election are notified of changes.
@@ -169,7 +170,8 @@ impl MemoryNodes {
     }
 
     /// Returns a handle to the same nodes, with another namespace for [`hold`](MemoryNodes::hold),
-    /// [`lose`](MemoryNodes::lose), [`evict`](MemoryNodes::evict) and new clients.
+    /// [`lose`](MemoryNodes::lose), [`lose_on`](MemoryNodes::lose_on), [`evict`](MemoryNodes::evict) and new
+    /// clients.
     #[must_use = "this returns a new handle, and leaves this one as it is"]
     pub fn namespace(&self, namespace: impl AsRef<str>) -> MemoryNodes {
         MemoryNodes { group: self.group.clone(), namespace: namespace.as_ref().into() }
@@ -227,7 +229,7 @@ impl MemoryNodes {
     }
 
     /// Restarts a node without its data. Two clients can then hold the same lock: on nodes [like
-    /// production](MemoryNodes::like_production), only if all restart, or if restart protection is off.
+    /// production](MemoryNodes::like_production), only if restart protection is off.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -247,6 +249,14 @@ impl MemoryNodes {
     pub fn restart_empty(&self, node: usize) {
         self.node(node).restart(true);
         self.record(format_args!("node {node} restarts empty"));
+    }
+
+    /// Deletes all data of a running node, like `FLUSHALL`. Its connections stay open. Otherwise, this has the
+    /// effects of [`restart_empty`](MemoryNodes::restart_empty).
+    #[track_caller]
+    pub fn flush(&self, node: usize) {
+        self.node(node).flush();
+        self.record(format_args!("node {node} is flushed"));
     }
 
     /// Delays all answers of a node. It still executes commands immediately.
@@ -370,7 +380,21 @@ impl MemoryNodes {
         self.record(format_args!("{key:?} is deleted"));
     }
 
-    /// Deletes the lock of `resource` on one node, like a server that is out of memory and evicts keys.
+    /// Like [`lose`](MemoryNodes::lose), but on one node. The node can still vote, because clients cannot
+    /// detect a `DEL`.
+    #[track_caller]
+    pub fn lose_on(&self, node: usize, resource: impl AsRef<[u8]>) {
+        let key = self.key(resource.as_ref());
+        self.node(node).remove(&key);
+        self.record(format_args!("{key:?} is deleted on node {node}"));
+    }
+
+    /// Deletes the lock of `resource` on one node, like a server that is out of memory. This counts as an
+    /// eviction even if the lock does not exist.
+    ///
+    /// A node [like production](MemoryNodes::like_production) then cannot vote for new locks for `max_ttl`,
+    /// and cannot tell for a period that a job has not run, unless the client has
+    /// [`allow_eviction`](RedlockBuilder::allow_eviction).
     #[track_caller]
     pub fn evict(&self, node: usize, resource: impl AsRef<[u8]>) {
         self.evict_key(node, &self.key(resource.as_ref()));
@@ -406,7 +430,8 @@ impl MemoryNodes {
         text
     }
 
-    /// Fails the test if [`keys`](MemoryNodes::keys) are left.
+    /// Fails the test if [`keys`](MemoryNodes::keys) are left. Drop a lost guard first, because it keeps its
+    /// surviving keys until its validity ends.
     ///
     /// # Panics
     ///
@@ -441,7 +466,7 @@ impl MemoryNodes {
 
     #[track_caller]
     fn evict_key(&self, node: usize, key: &Key) {
-        self.node(node).remove(key);
+        self.node(node).evict(key);
         self.record(format_args!("node {node} evicts {key:?}"));
     }
 

@@ -77,7 +77,7 @@ fn guard_dropped_during_answers_is_invalid_and_its_lock_is_free() {
         let (runtime, nodes) = (runtime(), MemoryNodes::seeded(3, draw(u64::MAX)));
         let _context = runtime.enter();
         let mutex = patient_client(&nodes).mutex("a");
-        let try_acquire = || runtime.block_on(mutex.try_acquire()).expect("a quorum");
+        let try_acquire = || runtime.block_on(mutex.try_acquire());
         let mut guard = try_acquire().expect("free");
         // The threads end when the test drops the sender, even in a panic.
         let (current, handles) = watch::channel(guard.handle());
@@ -102,7 +102,10 @@ fn guard_dropped_during_answers_is_invalid_and_its_lock_is_free() {
             }
             for _ in 0..20 {
                 drop(guard);
-                assert!(!handle().is_valid() && handle().is_lost(), "a handle is valid after the drop");
+                assert!(
+                    handle().remaining().is_zero() && handle().is_lost(),
+                    "a handle is valid after the drop"
+                );
                 guard = try_acquire().expect("the only caller gets the lock after the drop");
                 current.send_replace(guard.handle());
                 (0..draw(20)).for_each(|_| pause());
@@ -170,7 +173,9 @@ fn loss_during_the_answer_to_a_renewal_is_final() {
             let guard = runtime.block_on(mutex.acquire()).expect("free");
             // The loss is reported before the validity ends. Jump to either moment.
             let jump = || guard.remaining() - RENEWAL / 2 * (draw(2) * draw(6)) as u32;
-            renew_at_the_last_moment(&runtime, &nodes, jump, || [!guard.is_valid(), guard.is_lost()])
+            renew_at_the_last_moment(&runtime, &nodes, jump, || {
+                [guard.remaining().is_zero(), guard.is_lost()]
+            })
         };
         outcomes[usize::from(is_election)][usize::from(is_invalid)] = true;
         trials += 1;
@@ -200,7 +205,8 @@ async fn call((lock, resources, shares): &Kind, used: &[AtomicU64; 2]) {
     let (short, patient) = (Duration::from_micros(1 + draw(3_000)), lock.clone().wait_forever());
     let guard = match draw(5) {
         0 => Some(promptly(patient.acquire()).await),
-        1 => promptly(lock.try_acquire()).await.transpose(),
+        1 => Some(promptly(lock.try_acquire()).await)
+            .filter(|result| !matches!(result, Err(AcquireError::Held(_)))),
         2 => Some(promptly(lock.clone().acquire_timeout(short).acquire()).await)
             .filter(|result| !matches!(result, Err(AcquireError::Held(_) | AcquireError::NoQuorum(_)))),
         3 => timeout(short, patient.acquire()).await.ok(),

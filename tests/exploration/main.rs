@@ -16,6 +16,7 @@ mod planted_bugs;
 mod processes;
 mod replays;
 mod reports;
+mod schedules;
 mod sections;
 mod semaphore_cost;
 mod slowness;

@@ -57,31 +57,20 @@ fn work_without_a_quorum_is_found_by_default() {
 }
 
 #[test]
-#[ignore = "the body of a child process"]
-fn helper_explores_with_own_settings() {
-    let default = || Exploration::new(1);
-    for exploration in [
-        default().seeds(0..2),
-        default().kinds([FaultKind::Crash]),
-        default().add_kinds([FaultKind::Crash]),
-        default().max_faulty_nodes(0),
-        default().outages(Outages::Off),
-        default().outages(Outages::Off).seeds(0..2),
+fn only_the_setting_off_turns_outages_off() {
+    let default = || Exploration::new(1).seeds(0..2);
+    for (exploration, outages) in [
+        (default(), 2),
+        (default().kinds([FaultKind::Crash]), 2),
+        (default().add_kinds([FaultKind::Crash]), 2),
+        (default().max_faulty_nodes(0), 2),
+        (default().outages(Outages::Off), 0),
     ] {
         let coverage = exploration.run(|simulation| {
             simulation.start(["a"], async |process| _ = locked_work(&process).await);
             simulation.run_to_end(secs(300));
         });
-        assert_eq!(coverage.outages, 0, "{exploration:?}");
-    }
-}
-
-#[test]
-fn own_settings_turn_outages_off_with_one_warning_each() {
-    let stderr = stderr_of("helper_explores_with_own_settings");
-    assert_eq!(stderr.lines().count(), 4, "{stderr}");
-    for warning in stderr.lines() {
-        assert!(warning.contains("tests no outages") && warning.contains(file!()), "{warning}");
+        assert_eq!(coverage.outages, outages, "{exploration:?}");
     }
 }
 

@@ -47,7 +47,7 @@ fn pause_stops_tasks_and_renewals_of_one_process() {
     let mut simulation = busy_lock();
     simulation.pause("a");
     // A client that reacted to this would set its key again.
-    simulation.nodes().evict(0, "x");
+    simulation.nodes().lose_on(0, "x");
     simulation.run_for(secs(1));
     assert!(simulation.nodes().keys(0).is_empty());
     simulation.run_for(secs(14));

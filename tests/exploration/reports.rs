@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::process::Command;
 
+use harness::UnlessHeld;
 use redlock_quorum::testing::{Exploration, FaultKind, FaultPlan, MemoryNodes, Outages, Simulation};
 use tokio::time::sleep;
 
@@ -92,9 +93,14 @@ fn faulty_minority_includes_nodes_that_cannot_vote_yet() {
                 // The first fenced lock of a namespace waits if a node is down. No fault precedes the first hold.
                 drop(process.redlock().fenced_mutex("first").acquire().await);
                 for number in 0..40 {
-                    let plain = process.redlock().mutex(format!("plain-{number}")).try_acquire().await;
-                    let fenced =
-                        process.redlock().fenced_mutex(format!("fenced-{number}")).try_acquire().await;
+                    let plain =
+                        process.redlock().mutex(format!("plain-{number}")).try_acquire().await.unless_held();
+                    let fenced = process
+                        .redlock()
+                        .fenced_mutex(format!("fenced-{number}"))
+                        .try_acquire()
+                        .await
+                        .unless_held();
                     let _guards =
                         (plain.expect("a quorum").expect("free"), fenced.expect("a quorum").expect("free"));
                     sleep(secs(2)).await;

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use harness::UnlessHeld;
 use redlock_quorum::testing::{Process, Simulation};
 use tokio::time::sleep;
 
@@ -57,7 +58,7 @@ fn timeline_shows_permits_timeouts_and_tries() {
     let program = async |process: Process| {
         let semaphore = process.redlock().semaphore("x", 1).acquire_timeout(ms(500));
         match process.name() {
-            "c" => drop(semaphore.try_acquire().await),
+            "c" => drop(semaphore.try_acquire().await.unless_held()),
             _ => drop(semaphore.run(|_lock| sleep(secs(1))).await),
         }
     };
@@ -108,9 +109,9 @@ fn timeline_shows_jobs_that_fail_are_recorded_or_are_skipped() {
             r#"a acquires "redlock:once:x:may""#,
             r#"a starts the job "x:may""#,
             r#"b tries in vain to get "redlock:once:x:may": held"#,
-            r#"b skips the job "x:may": it does not have the lock"#,
             r#"a returns an error from the job "x:may""#,
             r#"a releases "redlock:once:x:may""#,
+            r#"b skips the job "x:may": it does not have the lock"#,
             r#"c acquires "redlock:once:x:may""#,
             r#"c starts the job "x:may""#,
             r#"c returns success from the job "x:may", so it is marked as done"#,

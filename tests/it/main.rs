@@ -13,4 +13,5 @@ mod jobs;
 mod locks;
 mod repository;
 mod servers;
+mod stored_data;
 mod test_kit;

@@ -29,7 +29,7 @@ async fn installed_provider_is_used() -> Result<()> {
         std::future::pending::<()>().await;
     });
     let result = export.await;
-    assert!(matches!(result, Err(RunError::Lost)), "{result:?}");
+    assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
     Ok(())
 }
 

@@ -14,6 +14,9 @@ import (
 
 const warmUpCalls = 10
 
+// On a busy machine, rueidislock can wait forever for a free lock, and redsync can keep timing out.
+const maxWarmUp = 5 * time.Second
+
 type order struct {
 	Peer struct {
 		Library    string
@@ -38,8 +41,10 @@ func main() {
 	var order order
 	must(json.Unmarshal([]byte(os.Args[2]), &order))
 	client := connect(order)
+	warmUp, cancel := context.WithTimeout(context.Background(), maxWarmUp)
+	defer cancel()
 	inParallel(order.Callers, func(caller int) []call {
-		return useFreeLocks(client, caller, func(calls int) bool { return calls < warmUpCalls })
+		return useFreeLocks(warmUp, client, caller, func(calls int) bool { return calls < warmUpCalls })
 	})
 	fmt.Println()
 
@@ -50,7 +55,7 @@ func main() {
 		if order.SharedLock != nil {
 			return compete(client, *order.SharedLock, order.Hold, end)
 		}
-		return useFreeLocks(client, caller, func(int) bool { return now() < end })
+		return useFreeLocks(context.Background(), client, caller, func(int) bool { return now() < end })
 	})
 	must(json.NewEncoder(os.Stdout).Encode(calls))
 }
@@ -65,11 +70,11 @@ func inParallel(callers int, work func(caller int) []call) []call {
 	return slices.Concat(calls...)
 }
 
-func useFreeLocks(client client, caller int, goesOn func(calls int) bool) (calls []call) {
+func useFreeLocks(turn context.Context, client client, caller int, goesOn func(calls int) bool) (calls []call) {
 	process := os.Getpid()
 	for goesOn(len(calls)) {
 		name := fmt.Sprintf("%d/%d/%d", process, caller, now())
-		calls = append(calls, use(context.Background(), client, name, 0))
+		calls = append(calls, use(turn, client, name, 0))
 	}
 	return calls
 }

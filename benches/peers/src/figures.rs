@@ -33,6 +33,14 @@ impl Turn {
         !holds.as_flattened().is_sorted()
     }
 
+    /// Divides the events at these times by the locks. Skips the first quarter of the turn, in which all
+    /// processes join the wait list at once.
+    pub fn per_lock(&self, times: &[u64]) -> f64 {
+        let steady = self.start + (self.end - self.start) / 4..self.end;
+        let locks = self.holds().filter(|[from, _]| steady.contains(from)).count();
+        times.iter().filter(|time| steady.contains(time)).count() as f64 / locks as f64
+    }
+
     fn holds(&self) -> impl Iterator<Item = [u64; 2]> {
         self.calls.iter().filter_map(|call| call.held)
     }
@@ -65,10 +73,37 @@ pub fn percentile_99(turns: &[Turn]) -> String {
 
 /// In milliseconds. Says so if this wait had not ended with the turn.
 pub fn longest_wait(turns: &[Turn]) -> String {
-    let wait = |call: &Call| call.held.map_or(call.ended, |[from, _]| from) - call.began;
+    let wait = |call: &Call| end_of_wait(call) - call.began;
     let longest = calls(turns).max_by_key(|call| wait(call)).expect("a call");
     let prefix = if longest.held.is_some() { "" } else { "over " };
     format!("{prefix}{}", millis(wait(longest)))
+}
+
+/// The percentage of locks that were acquired while a call that began at least `lead` microseconds earlier still
+/// waited. With one caller in each process, that call belongs to another process.
+pub fn percent_overtaking(turns: &[Turn], lead: u64) -> f64 {
+    let (mut locks, mut overtaking) = (0, 0);
+    for turn in turns {
+        let mut calls: Vec<_> = turn.calls.iter().collect();
+        calls.sort_unstable_by_key(|call| call.began);
+        let mut older = calls.iter().peekable();
+        let mut older_wait_until = 0;
+        for call in &calls {
+            while let Some(waiter) = older.next_if(|waiter| waiter.began + lead <= call.began) {
+                older_wait_until = older_wait_until.max(end_of_wait(waiter));
+            }
+            // At the end of the turn, the waiters give up.
+            if let Some([acquired, _]) = call.held.filter(|[acquired, _]| *acquired < turn.end) {
+                locks += 1;
+                overtaking += u32::from(acquired < older_wait_until);
+            }
+        }
+    }
+    100.0 * f64::from(overtaking) / f64::from(locks)
+}
+
+fn end_of_wait(call: &Call) -> u64 {
+    call.held.map_or(call.ended, |[from, _]| from)
 }
 
 /// A remark for the end of a cell, if calls have failed.

@@ -22,8 +22,12 @@ pub trait Library: Clone + Send + Sync + 'static {
 }
 
 pub async fn redlock(nodes: &[String]) -> Result<Redlock> {
-    // Without this, servers that have just started cannot vote.
-    let builder = Redlock::builder().restart_protection(RestartProtection::Off);
+    Ok(Redlock::connect(nodes.to_vec()).await?)
+}
+
+/// Gives up the client's thread and restart protection, neither of which rslock has.
+pub async fn bare_redlock(nodes: &[String]) -> Result<Redlock> {
+    let builder = Redlock::builder().own_thread(false).restart_protection(RestartProtection::Off);
     Ok(builder.nodes(nodes.to_vec()).connect().await?)
 }
 

@@ -6,6 +6,7 @@ mod disk;
 mod figures;
 mod library;
 mod measure;
+mod monitor;
 mod network;
 mod page;
 mod proxy;
@@ -13,8 +14,10 @@ mod tables;
 mod timer;
 mod work;
 
+use std::time::Instant;
+
 use crate::disk::Persistence;
-use crate::network::Network;
+use crate::network::{MAX_SERVERS, Network};
 use crate::tables::Table;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -44,7 +47,9 @@ fn write_page() -> Result<()> {
 /// Prints the rows whose first cells contain `only`, and returns the tables for the page.
 #[tokio::main(flavor = "current_thread")]
 async fn measure(tables: &[Table], only: &str) -> Result<Vec<String>> {
-    let mut network = Network::start(Persistence::Off)?;
+    let began = Instant::now();
+    let mut network = Network::start(MAX_SERVERS, Persistence::Off)?;
+    network::until_all_can_vote(std::slice::from_ref(&network)).await?;
     let namespace_is_old_at = tables::create_fenced_namespace(&mut network).await?;
     let mut results = Vec::new();
     for &table in tables {
@@ -57,12 +62,14 @@ async fn measure(tables: &[Table], only: &str) -> Result<Vec<String>> {
         if table == Table::Contention {
             tokio::time::sleep_until(namespace_is_old_at).await;
         }
+        let mut own_networks = table.start_own_networks(&cases).await?.into_iter();
         let mut rows = Vec::new();
         for case in cases {
-            let row = table.measure_row(case, &mut network).await?;
-            println!("{}", row.line);
+            let row = table.measure_row(case, own_networks.next().as_mut().unwrap_or(&mut network)).await?;
+            println!("{}{}", row.line, row.remark);
             rows.push(row);
         }
+        println!("\n{} s since the start", began.elapsed().as_secs());
         results.push(table.for_page(&rows));
     }
     Ok(results)

@@ -3,13 +3,15 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use harness::promptly;
+use harness::PROMPT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
+use tokio::time::timeout;
 
 use crate::Result;
 use crate::disk::Persistence;
 use crate::figures::Turn;
+use crate::monitor::Monitor;
 use crate::network::{Layout, Network};
 use crate::work::{Call, Order, Peer, now};
 
@@ -74,6 +76,15 @@ impl Case {
         Ok(turns)
     }
 
+    /// Returns a turn of our mutex, and the commands that its clients sent per lock and server.
+    pub async fn monitored_turn(self, network: &mut Network) -> Result<(Turn, f64)> {
+        let monitors = network.monitor(self.layout)?;
+        let turn = self.turn(network, Peer::Mutex).await?;
+        let commands = monitors.into_iter().map(Monitor::stop).collect::<Result<Vec<_>>>()?;
+        let commands_per_lock = turn.per_lock(&commands.concat()) / commands.len() as f64;
+        Ok((turn, commands_per_lock))
+    }
+
     /// Fails if two holds of one lock overlap.
     async fn turn(self, network: &mut Network, peer: Peer) -> Result<Turn> {
         let nodes = network.heal(self.layout).await?;
@@ -88,7 +99,8 @@ impl Case {
         };
         let mut children = (0..processes).map(|_| spawn(&order)).collect::<Result<Vec<_>>>()?;
         for child in &mut children {
-            promptly(child.stdout.as_mut().expect("piped").read_u8()).await?;
+            let ready = timeout(PROMPT, child.stdout.as_mut().expect("piped").read_u8()).await;
+            ready.map_err(|_| format!("{peer:?}: the warm-up hangs"))??;
         }
 
         network.begin_trouble(self.layout).await?;
@@ -99,7 +111,8 @@ impl Case {
         }
         let mut calls = Vec::new();
         for child in children {
-            let output = promptly(child.wait_with_output()).await?;
+            let output = timeout(PROMPT, child.wait_with_output()).await;
+            let output = output.map_err(|_| format!("{peer:?}: the turn hangs"))??;
             calls.extend(serde_json::from_slice::<Vec<Call>>(&output.stdout)?);
         }
 
@@ -114,7 +127,9 @@ impl Case {
 fn spawn(order: &Order) -> Result<Child> {
     let mut command = match order.peer {
         Peer::Redsync { .. } | Peer::Rueidislock | Peer::Redislock => Command::new("target/go-peers"),
-        Peer::Mutex | Peer::Fenced | Peer::Rslock { .. } => Command::new(std::env::current_exe()?),
+        Peer::Mutex | Peer::BareMutex | Peer::Fenced | Peer::Rslock { .. } => {
+            Command::new(std::env::current_exe()?)
+        }
     };
     command.arg("--work").arg(serde_json::to_string(order)?);
     Ok(command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?)

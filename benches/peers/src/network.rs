@@ -1,17 +1,21 @@
 //! The servers, and the network between them and the clients.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use harness::blocking::Servers;
+use harness::promptly;
+use redlock_quorum::Redlock;
 
 use crate::Result;
 use crate::disk::Persistence;
 use crate::figures::median;
+use crate::monitor::Monitor;
 use crate::proxy::{Link, Proxy};
 
-const MAX_SERVERS: usize = 5;
+pub const MAX_SERVERS: usize = 5;
+pub const POLL: Duration = Duration::from_millis(250);
 const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(40);
 const PING_FOR: Duration = Duration::from_millis(100);
 
@@ -65,8 +69,8 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn start(persistence: Persistence) -> Result<Self> {
-        let servers = Servers::start_with(vec![persistence.server_arguments(); MAX_SERVERS]);
+    pub fn start(servers: usize, persistence: Persistence) -> Result<Self> {
+        let servers = Servers::start_with(vec![persistence.server_arguments(); servers]);
         let mut proxies = Vec::new();
         for address in &servers.addresses {
             proxies.push(Proxy::before(address.parse()?)?);
@@ -110,14 +114,39 @@ impl Network {
 
     /// Measures round trips to a healthy quorum, in seconds.
     pub async fn ping(&mut self, layout: Layout) -> Result<Vec<f64>> {
-        self.heal(layout).await?;
-        let quorum: Vec<_> =
-            self.proxies[..layout.servers / 2 + 1].iter().map(|proxy| proxy.address).collect();
+        let mut quorum = self.heal(layout).await?;
+        quorum.truncate(layout.servers / 2 + 1);
         Ok(tokio::task::spawn_blocking(move || ping(&quorum)).await??)
+    }
+
+    /// Monitors the servers that the commands of the clients reach.
+    pub fn monitor(&self, layout: Layout) -> Result<Vec<Monitor>> {
+        let reached = layout.servers - usize::from(matches!(layout.health, Health::Hung | Health::Down));
+        self.servers.addresses[..reached].iter().map(|address| Monitor::start(address)).collect()
     }
 }
 
-fn ping(addresses: &[SocketAddr]) -> io::Result<Vec<f64>> {
+/// Waits until restart protection lets all servers vote. A quorum is not enough, because a turn can take a server away.
+pub async fn until_all_can_vote(networks: &[Network]) -> Result<()> {
+    promptly(async {
+        loop {
+            let mut all_can_vote = true;
+            // Asks each network in each pass, because its first client writes the witness, which must age, too.
+            for Network { servers, .. } in networks {
+                // A new client, as in a turn: it knows the uptime only in whole seconds, so it waits longer than an old one.
+                let redlock = Redlock::builder().nodes(servers.addresses.clone()).connect_lazy()?;
+                all_can_vote &= redlock.diagnose().await.voting() == servers.addresses.len();
+            }
+            if all_can_vote {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    })
+    .await
+}
+
+fn ping(addresses: &[String]) -> io::Result<Vec<f64>> {
     let mut streams = addresses.iter().map(TcpStream::connect).collect::<io::Result<Vec<_>>>()?;
     let mut seconds = Vec::new();
     let end = Instant::now() + PING_FOR;

@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use harness::promptly;
 use tokio::time::Instant;
 
 use crate::Result;
 use crate::disk::{Persistence, time_flushes};
-use crate::figures::{Turn, failures, longest_wait, median, median_rate, percentile_99, quartiles};
+use crate::figures::{
+    Turn, failures, longest_wait, median, median_rate, percent_overtaking, percentile_99, quartiles,
+};
 use crate::library::redlock;
 use crate::measure::{Case, Load};
-use crate::network::{Health, Layout, Network};
+use crate::network::{Health, Layout, Network, POLL, until_all_can_vote};
 use crate::page::short;
 use crate::work::Peer;
 
@@ -24,7 +27,10 @@ const HOLD: Duration = Duration::from_millis(10);
 /// On loopback, the speed of the machine decides, and it changes within seconds. So a ratio compares many pairs of
 /// short turns.
 const PAIRS: usize = 31;
-const SHORT_TURN: Duration = Duration::from_millis(150);
+const SHORT_TURN: Duration = Duration::from_millis(100);
+
+/// On loopback, `MONITOR` lowers the rate, so the commands are counted in an extra turn of this length.
+const MONITORED_TURN: Duration = Duration::from_secs(2);
 
 /// The default of rslock, in microseconds. That of redsync is similar.
 const DEFAULT_BACKOFF: u64 = 200_000;
@@ -43,6 +49,8 @@ pub enum Table {
 
 pub struct Row {
     pub line: String,
+    /// Follows the line in the terminal, but not on the page.
+    pub remark: String,
     case: Case,
     /// Our share of the rate that the network allows, if the table shows it.
     percent_of_limit: Option<u32>,
@@ -73,7 +81,8 @@ impl Table {
                  |--:|---|--:|--:|--:|--:|--:|"
             }
             Table::Loopback => {
-                "| servers | callers | redlock-quorum | rslock | ratio |\n|--:|--:|--:|--:|--:|"
+                "| servers | callers | redlock-quorum | rslock | ratio | ratio without thread and restart protection |\n\
+                 |--:|--:|--:|--:|--:|--:|"
             }
             Table::Process => {
                 "| servers | callers | redlock-quorum | rueidislock | ratio | bsm/redislock | ratio |\n\
@@ -103,20 +112,38 @@ impl Table {
         }
     }
 
+    /// Each row of `persistence` has its own servers, so that it inherits no log. They start together, so that
+    /// they wait for restart protection only once.
+    pub async fn start_own_networks(self, cases: &[Case]) -> Result<Vec<Network>> {
+        if self != Table::Persistence {
+            return Ok(Vec::new());
+        }
+        let start = |case: &Case| Network::start(case.layout.servers, case.persistence);
+        let networks = cases.iter().map(start).collect::<Result<Vec<_>>>()?;
+        until_all_can_vote(&networks).await?;
+        Ok(networks)
+    }
+
     pub async fn measure_row(self, case: Case, network: &mut Network) -> Result<Row> {
         network.calibrate(case.layout).await?;
-        let (cells, percent_of_limit) = match self {
+        let (cells, percent_of_limit, remark) = match self {
             Table::Network => {
                 let (cells, percent) = network_cells(case, network).await?;
-                (cells, Some(percent))
+                (cells, Some(percent), String::new())
             }
-            Table::Contention => (contention_cells(case, network).await?, None),
-            Table::Loopback => (loopback_cells(case, network).await?, None),
-            Table::Process => (process_cells(case, network).await?, None),
-            Table::Persistence => (persistence_cells(case).await?, None),
+            Table::Contention => {
+                let (cells, remark) = contention_cells(case, network).await?;
+                (cells, None, remark)
+            }
+            Table::Loopback => {
+                let (cells, remark) = loopback_cells(case, network).await?;
+                (cells, None, remark)
+            }
+            Table::Process => (process_cells(case, network).await?, None, String::new()),
+            Table::Persistence => (persistence_cells(case, network).await?, None, String::new()),
         };
         let line = format!("| {} | {} |", self.first_cells(case), cells.join(" | "));
-        Ok(Row { line, case, percent_of_limit })
+        Ok(Row { line, remark, case, percent_of_limit })
     }
 
     /// Of the rows for the fast network, keeps only the one that is farthest from its limit.
@@ -141,6 +168,13 @@ fn is_typical(case: Case) -> bool {
 pub async fn create_fenced_namespace(network: &mut Network) -> Result<Instant> {
     let redlock = redlock(&network.heal(CONTENDED).await?).await?;
     redlock.fenced_mutex("first").acquire().await?.release().await?;
+    // Only a running client admits a server. If it left after a quorum, a turn would have to wait for the last one.
+    promptly(async {
+        while redlock.diagnose().await.voting_for_elections() != Some(CONTENDED.servers) {
+            tokio::time::sleep(POLL).await;
+        }
+    })
+    .await;
     Ok(Instant::now() + MIN_NAMESPACE_AGE)
 }
 
@@ -148,7 +182,7 @@ fn network_cases() -> Vec<Case> {
     let mut cases = Vec::new();
     // The slowest rows need longer turns for their percentiles.
     for (round_trip, callers, millis) in
-        [(SLOW_NETWORK, 1, 850), (SLOW_NETWORK, 16, 400), (FAST_NETWORK, 1, 400), (FAST_NETWORK, 16, 400)]
+        [(SLOW_NETWORK, 1, 850), (SLOW_NETWORK, 16, 400), (FAST_NETWORK, 1, 250), (FAST_NETWORK, 16, 250)]
     {
         for (servers, healths) in [(1, &[Health::Healthy][..]), (3, &Health::ALL), (5, &Health::ALL)] {
             for &health in healths {
@@ -165,8 +199,10 @@ async fn network_cells(case: Case, network: &mut Network) -> Result<(Vec<String>
     let max_backoff = DEFAULT_BACKOFF;
     let redsync = |fail_fast| redsync(case.layout, fail_fast, max_backoff);
     let peers = [Peer::Mutex, Peer::Rslock { nodelay: true, max_backoff }, redsync(true), redsync(false)];
+    // To save time, a row that never reaches the page gets only one round.
+    let rounds = if is_typical(case) || case.layout.round_trip == FAST_NETWORK { 3 } else { 1 };
     let mut round_trips = network.ping(case.layout).await?;
-    let [ours, rslock, redsync @ ..] = case.rounds(network, 3, peers).await?;
+    let [ours, rslock, redsync @ ..] = case.rounds(network, rounds, peers).await?;
     round_trips.extend(network.ping(case.layout).await?);
 
     let redsync = better(redsync, median_rate);
@@ -195,18 +231,30 @@ fn contention_cases() -> Vec<Case> {
     cases
 }
 
-async fn contention_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
+/// Also returns the remark of the row.
+async fn contention_cells(case: Case, network: &mut Network) -> Result<(Vec<String>, String)> {
     // A short backoff finds a free lock sooner, and a long one splits fewer votes.
     let backoffs = [case.load.callers() as u64 * 1_000, DEFAULT_BACKOFF];
     let rslock = backoffs.map(|max_backoff| Peer::Rslock { nodelay: true, max_backoff });
     let redsync = backoffs.map(|max_backoff| redsync(case.layout, true, max_backoff));
     let in_use = |turns: &[Turn]| median(turns.iter().map(Turn::percent_in_use));
 
-    let [mutex, fenced] = case.rounds(network, 1, [Peer::Mutex, Peer::Fenced]).await?;
+    // With under 100 locks per second, `MONITOR` costs too little to need a turn of its own.
+    let (mutex, commands_per_lock) = case.monitored_turn(network).await?;
+    let mutex = vec![mutex];
+    let remark = queue_remark(case, network, &mutex, commands_per_lock).await?;
+    let [fenced] = case.rounds(network, 1, [Peer::Fenced]).await?;
     let rslock = better(case.rounds(network, 1, rslock).await?, in_use);
     let redsync = better(case.rounds(network, 1, redsync).await?, in_use);
     let cell = |turns| format!("{:.0} % ({}){}", in_use(turns), longest_wait(turns), failures(turns));
-    Ok(vec![cell(&mutex), cell(&fenced), cell(&rslock), cell(&redsync)])
+    Ok((vec![cell(&mutex), cell(&fenced), cell(&rslock), cell(&redsync)], remark))
+}
+
+/// Says how well our mutex keeps the order of its waiters, and what that costs.
+async fn queue_remark(case: Case, network: &mut Network, turns: &[Turn], commands: f64) -> Result<String> {
+    let two_round_trips = Duration::from_secs_f64(2.0 * median(network.ping(case.layout).await?));
+    let percent = percent_overtaking(turns, two_round_trips.as_micros() as u64);
+    Ok(format!(" mutex: {percent:.1} % overtook, {commands:.2} commands per lock and server"))
 }
 
 fn loopback_cases() -> Vec<Case> {
@@ -222,17 +270,23 @@ fn loopback_cases() -> Vec<Case> {
     cases
 }
 
-async fn loopback_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
-    let (ours, rslock) = loopback_turns(case, network).await?;
-    Ok(vec![rate_and_wait(&ours), rate_and_wait(&rslock), ratio(&ours, &rslock)])
+/// Also returns the remark of the row.
+async fn loopback_cells(case: Case, network: &mut Network) -> Result<(Vec<String>, String)> {
+    let peers = [Peer::Mutex, rslock_on_loopback(true), Peer::BareMutex, rslock_on_loopback(false)];
+    let [ours, with_nodelay, bare, without_nodelay] = case.rounds(network, PAIRS, peers).await?;
+    let rslock = better([with_nodelay, without_nodelay], median_rate);
+    let mut remark = String::new();
+    if let Load::Contended { .. } = case.load {
+        let (_, commands_per_lock) = Case { length: MONITORED_TURN, ..case }.monitored_turn(network).await?;
+        remark = queue_remark(case, network, &ours, commands_per_lock).await?;
+    }
+    let bare_ratio = ratio(&bare, &rslock) + &failures(&bare);
+    Ok((vec![rate_and_wait(&ours), rate_and_wait(&rslock), ratio(&ours, &rslock), bare_ratio], remark))
 }
 
-/// Returns our turns, and those of rslock.
-async fn loopback_turns(case: Case, network: &mut Network) -> Result<(Vec<Turn>, Vec<Turn>)> {
-    // Without a network, Nagle's algorithm can save more than it costs.
-    let rslock = |nodelay| Peer::Rslock { nodelay, max_backoff: DEFAULT_BACKOFF };
-    let [ours, rslock @ ..] = case.rounds(network, PAIRS, [Peer::Mutex, rslock(true), rslock(false)]).await?;
-    Ok((ours, better(rslock, median_rate)))
+/// Without a network, Nagle's algorithm can save more than it costs.
+fn rslock_on_loopback(nodelay: bool) -> Peer {
+    Peer::Rslock { nodelay, max_backoff: DEFAULT_BACKOFF }
 }
 
 fn process_cases() -> Vec<Case> {
@@ -261,10 +315,11 @@ fn persistence_cases() -> Vec<Case> {
     cases
 }
 
-/// Starts its own servers, so that no row inherits a log.
-async fn persistence_cells(case: Case) -> Result<Vec<String>> {
+async fn persistence_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
     let mut flushes = time_flushes()?;
-    let (ours, rslock) = loopback_turns(case, &mut Network::start(case.persistence)?).await?;
+    let peers = [Peer::Mutex, rslock_on_loopback(true), rslock_on_loopback(false)];
+    let [ours, rslock @ ..] = case.rounds(network, PAIRS, peers).await?;
+    let rslock = better(rslock, median_rate);
     flushes.extend(time_flushes()?);
     // Only our rate shows what `always` costs: it slows rslock down as much, so the ratio stays near 1.
     Ok(vec![rate_and_wait(&ours), ratio(&ours, &rslock), short(median(flushes) * 1e3)])

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::Result;
-use crate::library::{Fenced, Library, redlock, rslock};
+use crate::library::{Fenced, Library, bare_redlock, redlock, rslock};
 use crate::timer::Timer;
 
 /// For each caller. They open the connections, and load the scripts.
@@ -21,6 +21,7 @@ const WARM_UP_CALLS: usize = 10;
 #[serde(tag = "library")]
 pub enum Peer {
     Mutex,
+    BareMutex,
     Fenced,
     Rslock { nodelay: bool, max_backoff: u64 },
     Redsync { fail_fast: bool, max_backoff: u64, timeout: u64 },
@@ -58,6 +59,7 @@ pub fn now() -> u64 {
 pub async fn perform(order: &Order) -> Result<()> {
     match order.peer {
         Peer::Mutex => perform_with(redlock(&order.nodes).await?, order).await,
+        Peer::BareMutex => perform_with(bare_redlock(&order.nodes).await?, order).await,
         Peer::Fenced => perform_with(Fenced(redlock(&order.nodes).await?), order).await,
         Peer::Rslock { nodelay, max_backoff } => {
             perform_with(rslock(&order.nodes, nodelay, Duration::from_micros(max_backoff))?, order).await

@@ -35,7 +35,7 @@ impl IntoResponse for Refusal {
             Refusal::Failed(RunError::Acquire(error)) => not_acquired(&error),
             // It is unknown whether the user was charged, so clients must not repeat the request automatically. In a real
             // service, give each charge an id, so that the ledger can detect repetitions.
-            Refusal::Failed(RunError::Lost) => plain(
+            Refusal::Failed(RunError::Lost(_)) => plain(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "the lock was lost during the charge, so the user may have been charged: \
                  check the total before you try again",

@@ -25,7 +25,7 @@ use axum::extract::{Path, Query, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{Redlock, RedlockBuilder};
+use redlock_quorum::{Redlock, RedlockBuilder, Tried};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -34,12 +34,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::answer::{Refusal, Sick};
 use crate::ledger::Ledger;
 
-/// If a charge hangs, its lock ends after this time. Without this limit, the lock would be renewed forever.
+/// If a charge hangs, it is cancelled after this time. Without this limit, the lock would be renewed forever.
 const CHARGE_AT_MOST: Duration = Duration::from_secs(30);
-
-/// A charge is cancelled this long before its lock ends, so that a request in flight can finish before the next
-/// charge begins. At the end of `hold_at_most`, the default is only 5 ms.
-const MARGIN: Duration = Duration::from_secs(1);
 
 /// How long running requests can continue when the service stops. `DRAIN_MS` changes this. It should be a little shorter than the
 /// timeout of your supervisor.
@@ -136,14 +132,16 @@ async fn charge(
     Path(user): Path<String>,
     Query(charge): Query<Charge>,
 ) -> Result<Json<Account>, Refusal> {
-    let mutex = service.redlock.mutex(format!("users/{user}")).hold_at_most(CHARGE_AT_MOST).margin(MARGIN);
+    let mutex = service.redlock.mutex(format!("users/{user}")).hold_at_most(CHARGE_AT_MOST);
     // `run` would wait for the lock. It is better if the client tries again later.
     let task = tokio::spawn(mutex.try_run(|_lock| async move {
         let total = service.charge(&user, &charge).await;
         Account { user, total }
     }));
-    let charged = task.await.expect("the charge does not panic")?;
-    charged.map(Json).ok_or(Refusal::Busy)
+    match task.await.expect("the charge does not panic")? {
+        Tried::Ran(account) => Ok(Json(account)),
+        Tried::Held => Err(Refusal::Busy),
+    }
 }
 
 impl Service {

@@ -34,6 +34,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let invoices = redlock.mutex(format!("invoices/{customer}")).group("invoices");
         tokio::spawn(work(invoices, Duration::from_millis(100)));
     }
+    let cleanup = redlock.once("cleanup").every(Duration::from_secs(5));
+    tokio::spawn(cleanup.run_on_schedule(|_lock, _period| sleep(Duration::from_millis(100))));
     work(redlock.mutex("report").group("reports"), Duration::from_millis(300)).await;
     Ok(())
 }

@@ -67,7 +67,7 @@ async fn dashboard_and_alerts_show_a_bad_day() {
     let noon = now();
     // This is repeated, because a deletion has no effect if no lock is held.
     let delete_keys = || {
-        servers.flush_all();
+        servers.delete_locks();
         prometheus.has_alert("RedlockLocksLost")
     };
     prometheus.wait_for("a lost lock", delete_keys).await;
@@ -90,6 +90,7 @@ async fn dashboard_and_alerts_show_a_bad_day() {
     };
     prometheus.wait_for("a failed call", has_failed).await;
     prometheus.wait_for_alert("RedlockCallsFail").await;
+    prometheus.wait_for_alert("RedlockPeriodsMissed").await;
     let midnight = now();
 
     for panel in panels {

@@ -9,9 +9,10 @@ use tokio::sync::Mutex;
 use crate::api::election::{self, ElectionStatus, Leader, LeaderChange, LeaderHandle};
 use crate::api::lock::guard::Owner;
 use crate::api::lock::inspect::Inspection;
-use crate::api::lock::run::{Finished, HoldEnd};
+use crate::api::lock::kind::unless_held;
+use crate::api::lock::run::{Finished, HoldEnd, Tried};
 use crate::error::{
-    AcquireError, InspectError, LossCause, ProclaimError, ReleaseError, RunError, SettingsError,
+    AcquireError, InspectError, LossCause, LostError, ProclaimError, ReleaseError, RunError, SettingsError,
 };
 use crate::protocol::fencing::token::FencingToken;
 use crate::system::thread::BackgroundThread;
@@ -79,19 +80,17 @@ impl Election {
         }
     }
 
-    /// Leads once, if [`try_campaign`](Election::try_campaign) elects this process. Otherwise returns `None`,
-    /// even if nobody leads.
-    ///
-    /// Use the result: `?;` drops both the `None` and an error that `lead` has returned.
+    /// Leads once, if [`try_campaign`](Election::try_campaign) elects this process. Otherwise returns
+    /// [`Tried::Held`], even if nobody leads.
     ///
     /// # Errors
     ///
     /// See [`RunError`]. `Lost` is returned after `lead` has ended, if it has seen the loss, or the lease was
     /// no longer valid.
-    pub fn try_run<T>(&self, lead: impl FnOnce(&Leadership) -> T) -> Result<Option<T>, RunError> {
-        let Some(leadership) = self.try_campaign()? else { return Ok(None) };
+    pub fn try_run<T>(&self, lead: impl FnOnce(&Leadership) -> T) -> Result<Tried<T>, RunError> {
+        let Some(leadership) = unless_held(self.try_campaign())? else { return Ok(Tried::Held) };
         let (end, value) = leadership.run(Owner::Run, lead);
-        end.check(Some(value))
+        end.check(Tried::Ran(value))
     }
 
     /// Waits until this process is elected, runs `lead` once, and resigns. Also returns the value of `lead`
@@ -115,17 +114,14 @@ impl Election {
         Ok(self.elected(self.thread.run(self.election.campaign())?))
     }
 
-    /// Becomes the leader without waiting. Returns `None` if there is a leader, or if the keys of a former
-    /// one have not expired yet.
-    ///
-    /// **`?` alone does not show that this process leads,** because `None` is no error. Write
-    /// `let Some(leadership) = election.try_campaign()? else { … };`.
+    /// Becomes the leader without waiting. Fails with [`Held`](AcquireError::Held) if there is a leader, or
+    /// if the keys of a former one have not expired yet.
     ///
     /// # Errors
     ///
-    /// See [`AcquireError`]. `Held` is not returned.
-    pub fn try_campaign(&self) -> Result<Option<Leadership>, AcquireError> {
-        Ok(self.thread.run(self.election.try_campaign())?.map(|leadership| self.elected(leadership)))
+    /// See [`AcquireError`], and its [`is_held`](AcquireError::is_held).
+    pub fn try_campaign(&self) -> Result<Leadership, AcquireError> {
+        Ok(self.elected(self.thread.run(self.election.try_campaign())?))
     }
 
     fn elected(&self, leadership: election::Leadership) -> Leadership {
@@ -199,6 +195,15 @@ impl Leadership {
         self.handle.loss_cause()
     }
 
+    /// Like [`is_lost`](Leadership::is_lost), for the operator `?`.
+    ///
+    /// # Errors
+    ///
+    /// If the leadership is lost.
+    pub fn ensure_held(&self) -> Result<(), LostError> {
+        self.handle.ensure_held()
+    }
+
     /// The time until the leadership is lost, if it is not renewed. Does not ask the nodes.
     pub fn remaining(&self) -> Duration {
         self.handle.remaining()
@@ -253,7 +258,7 @@ impl Leadership {
 impl Drop for Leadership {
     fn drop(&mut self) {
         if let Some(leadership) = self.leadership.take() {
-            self.thread.run(leadership.into_guard().end_in_drop());
+            self.thread.run_in_drop(leadership.into_guard().end_in_drop());
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::api::lock::fenced;
 use crate::api::lock::guard::{self, Owner};
 use crate::api::lock::handle::LockHandle;
 use crate::api::lock::run::HoldEnd;
-use crate::error::{ExtendError, LossCause, ReleaseError, ValidityError};
+use crate::error::{ExtendError, LossCause, LostError, ReleaseError, ValidityError};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::report::Report;
 use crate::system::thread::BackgroundThread;
@@ -73,13 +73,21 @@ impl Guard {
         self.held().loss_cause()
     }
 
-    /// Returns `false` once the lock has expired. That is too late to stop: see
-    /// [`Guard::is_valid`](crate::Guard::is_valid).
+    /// Like [`is_lost`](Guard::is_lost), for the operator `?`.
+    ///
+    /// # Errors
+    ///
+    /// If the lock is lost.
+    pub fn ensure_held(&self) -> Result<(), LostError> {
+        self.held().ensure_held()
+    }
+
+    /// The opposite of [`is_lost`](Guard::is_lost): returns whether the work may continue.
     pub fn is_valid(&self) -> bool {
         self.held().is_valid()
     }
 
-    /// Returns the time until the lock expires if no renewal succeeds. Zero if it is no longer valid.
+    /// Returns the time until the lock expires if no renewal succeeds. It includes the margin.
     pub fn remaining(&self) -> Duration {
         self.held().remaining()
     }
@@ -154,7 +162,7 @@ impl Runs for Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if let Some(guard) = self.guard.take() {
-            self.thread.run(guard.end_in_drop());
+            self.thread.run_in_drop(guard.end_in_drop());
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::system::thread::BackgroundThread;
 /// let redlock = redlock_quorum::blocking::Redlock::connect("redis://127.0.0.1")?;
 /// let catalog = redlock.rwlock("catalog");
 /// let _guard = catalog.read()?;
-/// assert!(catalog.writer().try_acquire()?.is_none());
+/// assert!(catalog.writer().try_acquire().is_err_and(|error| error.is_held()));
 /// # Ok(())
 /// # }
 /// ```

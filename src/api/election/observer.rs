@@ -16,7 +16,7 @@ use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Command, Key, Proclamation, Value};
+use crate::protocol::wire::{Command, Key, Proclamation, Usage, Value};
 use crate::system::clock::{sleep_until, strict_timeout_at};
 
 /// Without a leader, the observer first asks after this pause. Each further pause is twice as long, up to the
@@ -95,12 +95,16 @@ pub enum LeaderChange {
 }
 
 /// Reports leader changes. Created by [`Election::observe`](crate::Election::observe).
+///
+/// The observers of one election in one client share their polls.
 pub struct Observer {
     context: Arc<ClientContext>,
     key: Key,
     config: Arc<LockConfig>,
     poll_interval: Duration,
     subscription: Subscription,
+    /// The number of the last question whose answers this observer has read.
+    last_read: Option<u64>,
     /// The last reported state. `None` before the first report.
     told: Option<Option<Leader>>,
     /// When the nodes are asked again.
@@ -123,6 +127,7 @@ impl Observer {
             key,
             config,
             poll_interval,
+            last_read: None,
             told: None,
             look_at: now,
             not_before: now,
@@ -149,27 +154,27 @@ impl Observer {
     pub async fn changed(&mut self) -> LeaderChange {
         loop {
             self.wait_until_due().await;
-            let reading = self.look().await;
-            let now = self.context.clock.now();
+            // All times count from the answers, so observers that have read the same ones are due together.
+            let (reading, read_at) = self.look().await;
             let seen = match reading {
                 Reading::Leader { value, proclaimed, ends_in } => {
                     let ends_in = ends_in.unwrap_or(Duration::MAX);
-                    (self.over_at, self.rest) = (now + ends_in, SOONEST);
-                    self.look_at = now + self.poll_interval.min(ends_in.saturating_add(SOONEST));
+                    (self.over_at, self.rest) = (read_at + ends_in, SOONEST);
+                    self.look_at = read_at + self.poll_interval.min(ends_in.saturating_add(SOONEST));
                     Some(Leader::new(value, proclaimed))
                 }
-                Reading::Nobody => {
-                    self.look_at = now + self.rest;
+                Reading::Nobody | Reading::WithoutTerm(_) => {
+                    self.look_at = read_at + self.rest;
                     self.rest = self.rest.saturating_mul(2).max(SOONEST).min(self.poll_interval);
                     self.over_at = Instant::NEVER;
                     None
                 }
-                Reading::Open if now < self.over_at => {
-                    self.look_at = now + self.poll_interval;
+                Reading::Open if read_at < self.over_at => {
+                    self.look_at = read_at + self.poll_interval;
                     continue;
                 }
                 Reading::Open => {
-                    (self.look_at, self.over_at) = (now + self.poll_interval, Instant::NEVER);
+                    (self.look_at, self.over_at) = (read_at + self.poll_interval, Instant::NEVER);
                     None
                 }
             };
@@ -188,7 +193,6 @@ impl Observer {
             self.look_at = self.not_before;
             sleep_until(clock, self.look_at).await;
         }
-        self.subscription.clear();
         self.not_before = clock.now() + MIN_INTERVAL;
     }
 
@@ -201,26 +205,19 @@ impl Observer {
         }
     }
 
-    pub(super) async fn look_once(&self) -> Result<Option<Leader>, InspectError> {
-        let round = self.round().await;
-        match Reading::of(&round, self.config.quorum) {
-            Reading::Leader { value, proclaimed, .. } => Ok(Some(Leader::new(value, proclaimed))),
-            Reading::Nobody => Ok(None),
-            Reading::Open => {
-                Err(InspectError::NoQuorum(Box::new(round.report(&self.config).about(&self.key))))
-            }
-        }
-    }
-
-    async fn look(&self) -> Reading {
-        Reading::of(&self.round().await, self.config.quorum)
-    }
-
-    async fn round(&self) -> Round {
-        let question = Command::Follow { key: self.key.clone() };
-        let quorum = self.config.quorum;
-        let is_enough = |round: &Round| round.is_complete() || Reading::of(round, quorum) != Reading::Open;
-        self.context.ask_until(&self.config, |_| question.clone(), is_enough).await
+    /// Also returns when the nodes have answered. That can be before this call, if another observer has asked.
+    async fn look(&mut self) -> (Reading, Instant) {
+        let (context, config) = (&self.context, &self.config);
+        context.wait_for_reconnects(Instant::NEVER).await;
+        let question = self.subscription.question(context, config, self.last_read, self.poll_interval);
+        let round = context.wait_for_answers(&question.answers, |round| is_read(round, config)).await;
+        self.last_read = Some(question.number);
+        let reading = Reading::of(&round, config.quorum);
+        let answered_at = match round.slowest_answer() {
+            Some(delay) if reading != Reading::Open => round.asked_at() + delay,
+            _ => round.deadline().min(context.clock.now()),
+        };
+        (reading, answered_at)
     }
 }
 
@@ -228,4 +225,43 @@ impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Observer").field("key", &self.key).field("told", &self.told).finish()
     }
+}
+
+/// Asks who leads now.
+///
+/// A winner stores its term one round after its keys. So a holder without a term gets the time of a round
+/// before this is an error.
+pub(super) async fn look_once(
+    context: &ClientContext,
+    key: &Key,
+    config: &LockConfig,
+) -> Result<Option<Leader>, InspectError> {
+    let clock = &*context.clock;
+    let question = Command::Follow { key: key.with(Usage::Untracked) };
+    let deadline = clock.now() + config.quorum_timeout;
+    let (mut first_holder, mut pause) = (None, MIN_INTERVAL);
+    loop {
+        let round = context.ask_until(config, |_| question.clone(), |round| is_read(round, config)).await;
+        let report = || Box::new(round.report(config).about(key));
+        let holder = match Reading::of(&round, config.quorum) {
+            Reading::Leader { value, proclaimed, .. } => return Ok(Some(Leader::new(value, proclaimed))),
+            Reading::Nobody => return Ok(None),
+            Reading::Open => return Err(InspectError::NoQuorum(report())),
+            Reading::WithoutTerm(holder) => holder,
+        };
+        // The lock has changed hands during this call, so there was a moment without a leader.
+        if *first_holder.get_or_insert_with(|| holder.clone()) != holder {
+            return Ok(None);
+        }
+        if clock.now() >= deadline {
+            return Err(InspectError::TermMissing(report()));
+        }
+        sleep_until(clock, deadline.min(clock.now() + pause)).await;
+        pause *= 2;
+    }
+}
+
+/// Returns whether further answers are not needed.
+fn is_read(round: &Round, config: &LockConfig) -> bool {
+    round.is_complete() || Reading::of(round, config.quorum) != Reading::Open
 }

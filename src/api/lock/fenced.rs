@@ -19,21 +19,18 @@ use crate::protocol::fencing::token::FencingToken;
 ///
 /// Acquiring normally takes one round trip, and sometimes two. The rules are stricter than for a plain mutex:
 ///
-/// * After a restart, `FLUSHALL` or a failover, a node cannot vote for new locks until at least
+/// * After a restart, a flush, an eviction or a failover, a node cannot vote for new locks until at least
 ///   [`max_ttl`](crate::RedlockBuilder::max_ttl) after a client of fenced locks or elections has noticed it,
-///   or until you call [`bootstrap`](crate::Redlock::bootstrap). But by default, if all nodes have lost the
-///   namespace, a client that has not yet used fenced locks or elections in it treats it as new. A
-///   [strict](crate::RestartProtection::Strict) client does not.
-/// * The first fenced lock in a namespace waits until all nodes can vote for plain locks, or else for
-///   `max_ttl`.
+///   or until you call [`bootstrap`](crate::Redlock::bootstrap).
+/// * The first fenced lock in a namespace waits for `max_ttl`, too.
 /// * All clients of a namespace must use the same node addresses in the same order, and the same `max_ttl`.
 ///   The nodes refuse other clients with [`AcquireError::Refused`], but
 ///   [not in every case](crate::guide::guarantees#wrong-clocks-and-wrong-lists-of-servers). A single server
 ///   may have several direct addresses.
 /// * The Redis user needs the ACL permissions for `INFO`, `TIME`, `HMGET`, `HSET` and `HDEL`.
 ///
-/// The nodes do not detect `DEL`, eviction, a clock that steps forward during their wait, a proxy that
-/// switches to a replica, or a snapshot that is restored into a running server. Each of these
+/// The nodes do not detect `DEL`, a clock that steps forward during their wait, a proxy that
+/// hides a switch to a replica, or a snapshot that is restored into a running server. Each of these
 /// [can give two holders](crate::guide::guarantees#ways-to-get-two-holders).
 ///
 /// A plain and a fenced mutex on the same resource exclude each other. After

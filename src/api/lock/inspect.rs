@@ -106,7 +106,8 @@ impl Inspection {
     }
 
     /// The name of the [holder](crate::RedlockBuilder::holder), not escaped. `None` if the lock is free, or
-    /// was set by another library. Readers show as `readers`.
+    /// was set by another library. Readers show as `readers`, and a lock that is reserved for the moment of a
+    /// hand-over as `next waiter`.
     ///
     /// Without a [majority](Inspection::by_majority), this is any client whose key a node has shown.
     pub fn holder(&self) -> Option<&str> {

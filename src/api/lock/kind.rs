@@ -22,7 +22,7 @@ pub(crate) trait Kind: Clone {
     async fn ask(&self, question: Question) -> Result<Self::State, InspectError>;
 }
 
-/// The result of a call that does not wait: a held lock is no error.
+/// For `try_run`, a held lock is no error.
 pub(crate) fn unless_held<T>(result: Result<T, AcquireError>) -> Result<Option<T>, AcquireError> {
     match result {
         Err(AcquireError::Held(_)) => Ok(None),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
+use crate::api::lock::reserved::check_not_reserved;
 use crate::client::call::Call;
 use crate::client::claim::{CheckedLock, Purpose};
 use crate::client::kinds::{mutex, rwlock};
@@ -71,6 +72,7 @@ impl Kind for Mutex {
         if self.request.tries_once() {
             return self.try_once().await;
         }
+        check_not_reserved(&self.request)?;
         let call = Call::waiting(&self.request)?;
         let won = match self.request.access {
             Access::Mutex => call.run(mutex::acquire).await,
@@ -81,6 +83,7 @@ impl Kind for Mutex {
     }
 
     async fn try_once(&self) -> Result<Guard, AcquireError> {
+        check_not_reserved(&self.request)?;
         let call = Call::trying(&self.request)?;
         let won = match self.request.access {
             Access::Mutex | Access::Read => call.run(mutex::try_acquire).await,

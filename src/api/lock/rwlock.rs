@@ -14,11 +14,10 @@ use crate::client::request::Access;
 /// side, with all its settings and calls: await it, or call `run` or `try_acquire`.
 ///
 /// * Readers and writers wait in one queue, and a writer at its head keeps out new readers. So by default,
-///   neither side starves, within the limits of [Fair share](crate::guide::guarantees#locks): a distant
-///   waiter can still time out beside several busy clients.
+///   neither side starves, within the limits of [that order](crate::guide::guarantees#order-of-waiters).
 /// * **Do not nest reads.** The second one can wait behind a writer, which waits for the first. There is no
 ///   upgrade or downgrade, either.
-/// * A [mutex](crate::Redlock::mutex) with the same name is a writer, also in older versions of this library.
+/// * A [mutex](crate::Redlock::mutex) with the same name is a writer.
 ///   It takes turns with the first waiter of that queue.
 /// * `inspect` shows all readers as one holder, `readers`. `force_release` of either side deletes the lock of
 ///   all holders. A reader may notice this only at its next renewal.
@@ -35,7 +34,7 @@ use crate::client::request::Access;
 /// # let (redlock, other) = (nodes.redlock(), nodes.redlock());
 /// let catalog = redlock.rwlock("catalog");
 /// let readers = (catalog.read().await?, other.rwlock("catalog").read().await?);
-/// assert!(catalog.write().try_acquire().await?.is_none());
+/// assert!(catalog.write().try_acquire().await.is_err_and(|error| error.is_held()));
 ///
 /// drop(readers);
 /// catalog.write().run(async |_lock| import().await).await?;

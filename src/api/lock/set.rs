@@ -7,6 +7,7 @@ use crate::api::lock::guard::Guard;
 use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
 use crate::api::lock::mutex::Mutex;
+use crate::api::lock::reserved::check_not_reserved;
 use crate::client::call::Call;
 use crate::client::claim::CheckedLock;
 use crate::client::kinds::set;
@@ -72,6 +73,11 @@ impl MutexAll {
         check_resource_count(self.mutexes.len())?;
         self.mutexes.iter().map(|mutex| mutex.request.check()).collect()
     }
+
+    fn check_to_acquire(&self) -> Result<Arc<[CheckedLock]>, SettingsError> {
+        self.mutexes.iter().try_for_each(|mutex| check_not_reserved(&mutex.request))?;
+        self.check()
+    }
 }
 
 impl Kind for MutexAll {
@@ -82,7 +88,7 @@ impl Kind for MutexAll {
     }
 
     async fn wait(&self) -> Result<Guard, AcquireError> {
-        let locks = self.check()?;
+        let locks = self.check_to_acquire()?;
         if self.mutexes[0].request.tries_once() {
             return self.try_once().await;
         }
@@ -91,7 +97,7 @@ impl Kind for MutexAll {
     }
 
     async fn try_once(&self) -> Result<Guard, AcquireError> {
-        let locks = self.check()?;
+        let locks = self.check_to_acquire()?;
         let call = Call::trying(&self.mutexes[0].request)?;
         call.run(|call| set::try_acquire(call, locks.clone())).await.map(Guard::of_all)
     }

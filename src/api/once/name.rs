@@ -17,13 +17,13 @@ pub(crate) fn lock_name(name: &str) -> String {
 }
 
 /// Returns the job whose slots share this lock.
-#[cfg(feature = "cli")]
+#[cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
 pub fn parse_job_lock(lock: &str) -> Option<String> {
     unescaped(lock.strip_prefix(LOCK_PREFIX)?)
 }
 
 /// Returns the job and the slot that have this lock.
-#[cfg(feature = "cli")]
+#[cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
 pub fn parse_slot_lock(lock: &str) -> Option<(String, &str)> {
     let (job, slot) = lock.strip_prefix(LOCK_PREFIX)?.split_once(':')?;
     if slot.is_empty() {
@@ -32,7 +32,6 @@ pub fn parse_slot_lock(lock: &str) -> Option<(String, &str)> {
     Some((unescaped(job)?, slot))
 }
 
-#[cfg(feature = "cli")]
 fn unescaped(name: &str) -> Option<String> {
     let job = name.replace("%3A", ":").replace("%25", "%");
     // `once:50%` is an ordinary lock: that of the job `50%` is `once:50%25`.

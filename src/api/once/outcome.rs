@@ -1,4 +1,4 @@
-//! What a job returns, and what its caller gets.
+//! What the caller of a job gets.
 
 use std::fmt;
 
@@ -6,8 +6,8 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Once<T> {
-    /// This machine ran the job. If the job returned an `Err`, the slot is not recorded as done, and another
-    /// machine can run it, except with [`at_most_once`](crate::OnceJob::at_most_once).
+    /// This machine ran the job. If the job has [failed](crate::JobResult), the slot is not recorded as done,
+    /// and another machine can run it, except with [`at_most_once`](crate::OnceJob::at_most_once).
     Ran(T),
     /// This machine did not run the job.
     Skipped(Skipped),
@@ -22,8 +22,12 @@ pub enum Once<T> {
 pub enum Skipped {
     /// The slot is recorded as done.
     Done,
-    /// Another caller has the lock of the job, normally to run it, or has keys on so many nodes that this
-    /// call got no majority. This call does not try again, even if that caller fails or has died. With
+    /// Another caller has the lock of the job, and is alive: it belongs to this client, or this call has seen
+    /// it renew or release the lock. That can take a third of the holder's [`ttl`](crate::OnceJob::ttl), or
+    /// its whole hold if it does not renew. If the lock expires instead, the call runs the job. A lock that
+    /// vanishes in a restart, a flush or an eviction does not count as released.
+    ///
+    /// This call does not try again, even if that caller fails or dies later. With
     /// [`OnceJob::no_overlap`](crate::OnceJob::no_overlap), it can be the run of an earlier slot.
     Running,
 }
@@ -34,27 +38,5 @@ impl fmt::Display for Skipped {
             Skipped::Done => "the job is done",
             Skipped::Running => "another machine is running the job, or an earlier slot of it",
         })
-    }
-}
-
-/// The result of a job. Only a successful job is recorded as done, except with
-/// [`at_most_once`](crate::OnceJob::at_most_once).
-///
-/// Only the outer `Result` counts: `Ok(Err(..))`, as from a `timeout` around a job that fails, is a success.
-#[diagnostic::on_unimplemented(message = "a job must return `()` or a `Result`, not `{Self}`")]
-pub trait JobResult {
-    /// Returns whether the job was successful.
-    fn is_success(&self) -> bool;
-}
-
-impl JobResult for () {
-    fn is_success(&self) -> bool {
-        true
-    }
-}
-
-impl<T, E> JobResult for Result<T, E> {
-    fn is_success(&self) -> bool {
-        self.is_ok()
     }
 }

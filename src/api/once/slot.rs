@@ -30,9 +30,19 @@ pub(super) enum Slot {
     Unset,
     Named(String),
     Period(Duration),
+    /// Both `every` and `slot` were called. Either choice could skip runs.
+    Ambiguous,
 }
 
 impl Slot {
+    /// Applies a setter.
+    pub(super) fn set(&mut self, new: Slot) {
+        *self = match (&*self, &new) {
+            (Slot::Unset, _) | (Slot::Named(_), Slot::Named(_)) | (Slot::Period(_), Slot::Period(_)) => new,
+            _ => Slot::Ambiguous,
+        };
+    }
+
     /// `remember` is the time that the user has chosen for the record.
     pub(super) fn check(&self, remember: Option<Duration>) -> Result<(), SettingsError> {
         match self {
@@ -48,24 +58,38 @@ impl Slot {
                 }
                 None => check_time("every", *period),
             },
-            // The caller forgot to set it, or used an unset variable. All later runs would have the same
-            // name, and be skipped.
-            Slot::Unset | Slot::Named(_) => {
-                Err(SettingsError::new("slot", "", format_args!("at least 1 byte, unless `every` is set")))
-            }
+            // The caller has used an unset variable. All later runs would have the same name, and be skipped.
+            Slot::Named(_) => Err(SettingsError::new("slot", "", format_args!("at least 1 byte"))),
+            Slot::Unset => Err(SettingsError::new(
+                "every",
+                format_args!("not set"),
+                format_args!(
+                    "set for a job without a slot: call `every` to run it once in each period, or `slot` to run it once for a name"
+                ),
+            )),
+            Slot::Ambiguous => Err(SettingsError::new(
+                "every",
+                format_args!("set together with `slot`"),
+                format_args!(
+                    "used alone. To run a job for each tenant in each period, put the tenant in the name of the job"
+                ),
+            )),
         }
     }
 
     /// The name of the present slot.
     pub(super) fn name(&self, clock: &dyn Clock) -> String {
         match self {
-            Slot::Unset => String::new(),
+            Slot::Unset | Slot::Ambiguous => String::new(),
             Slot::Named(name) => name.clone(),
-            Slot::Period(period) => {
-                let since_1970 = Duration::from_micros(clock.wall_clock_at_origin())
-                    + clock.now().since(Instant::from_nanos(0));
-                slot_number(since_1970, *period).to_string()
-            }
+            Slot::Period(period) => slot_number(since_1970(clock), *period).to_string(),
+        }
+    }
+
+    pub(super) fn period(&self) -> Option<Duration> {
+        match self {
+            Slot::Period(period) => Some(*period),
+            Slot::Unset | Slot::Named(_) | Slot::Ambiguous => None,
         }
     }
 
@@ -77,6 +101,11 @@ impl Slot {
             (None, _) => Lifetime::AfterLastCall(Ttl::from_duration(RECORD_OF_NAMED_SLOT)),
         }
     }
+}
+
+/// Reads the wall clock.
+pub(super) fn since_1970(clock: &dyn Clock) -> Duration {
+    Duration::from_micros(clock.wall_clock_at_origin()) + clock.now().since(Instant::from_nanos(0))
 }
 
 fn check_time(setting: &'static str, time: Duration) -> Result<(), SettingsError> {

@@ -9,7 +9,7 @@ use crate::protocol::once::{Record, is_not_done};
 use crate::protocol::report::Report;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
-use crate::protocol::text::printable;
+use crate::protocol::text::{in_utc, printable};
 
 /// The state of one slot of a job. Returned by [`OnceJob::inspect`](crate::OnceJob::inspect).
 ///
@@ -41,6 +41,9 @@ impl JobStatus {
     /// Whether a node has shown a record that the slot is done. [`run`](crate::OnceJob::run) skips the slot
     /// if such a node replies within one [node timeout](crate::RedlockBuilder::node_timeout) after a
     /// majority.
+    ///
+    /// `false` does not prove that the job has not run: its record may have expired, or been
+    /// [evicted](crate::guide::servers#flushes-and-evictions).
     pub fn is_done(&self) -> bool {
         self.record.is_some()
     }
@@ -48,8 +51,7 @@ impl JobStatus {
     /// When the slot was done, by the clock of the machine that ran it. With
     /// [`at_most_once`](crate::OnceJob::at_most_once), when it was started.
     ///
-    /// `None` if the slot is not done, or if the machine that ran it used the first released version of this
-    /// library.
+    /// `None` if the slot is not done, or if its record has no time.
     pub fn done_since(&self) -> Option<SystemTime> {
         UNIX_EPOCH.checked_add(Duration::from_secs(self.record.as_ref()?.since?))
     }
@@ -82,50 +84,6 @@ impl fmt::Display for JobStatus {
         match &record.by {
             Some(by) => write!(f, " by {}", printable(by)),
             None => Ok(()),
-        }
-    }
-}
-
-/// Formats a number of seconds since 1970 as date and time.
-fn in_utc(seconds: u64) -> String {
-    // Any client can write a record. No date has more digits than this.
-    let seconds = seconds.min(253_402_300_799);
-    let (mut days, time) = (seconds / 86_400, seconds % 86_400);
-    let is_leap = |year: u64| year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
-    let mut year = 1970;
-    while days >= 365 + u64::from(is_leap(year)) {
-        days -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-    let february = 28 + u64::from(is_leap(year));
-    let mut month = 1;
-    for length in [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        if days < length {
-            break;
-        }
-        days -= length;
-        month += 1;
-    }
-    let (hour, minute, second) = (time / 3_600, time / 60 % 60, time % 60);
-    format!("{year}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02} UTC", days + 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn time_of_a_record_is_shown_as_a_date() {
-        for (seconds, shown) in [
-            (0, "1970-01-01 00:00:00 UTC"),
-            (951_782_399, "2000-02-28 23:59:59 UTC"),
-            (951_782_400, "2000-02-29 00:00:00 UTC"),
-            (1_798_761_599, "2026-12-31 23:59:59 UTC"),
-            (1_798_761_600, "2027-01-01 00:00:00 UTC"),
-            (4_107_542_400, "2100-03-01 00:00:00 UTC"),
-            (u64::MAX, "9999-12-31 23:59:59 UTC"),
-        ] {
-            assert_eq!(in_utc(seconds), shown);
         }
     }
 }

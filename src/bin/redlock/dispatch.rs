@@ -40,7 +40,8 @@ pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> 
             change::release(&redlock, &connection, &name, yes).await
         }
         Verb::Bootstrap { yes } => {
-            let redlock = connect(connection.builder()?).await?;
+            // `connect` would wait out what this verb is meant to skip.
+            let redlock = connection.builder()?.restart_protection(RestartProtection::Off).connect().await?;
             change::bootstrap(&redlock, yes).await
         }
         Verb::Reconfigure { yes } => {

@@ -1,6 +1,5 @@
 //! Finds the slot of a job: from the time for `--every`, or from the name of its lock.
 
-use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::ZonedDateTime;
@@ -8,7 +7,7 @@ use jiff::tz::TimeZone;
 use redlock_quorum::internal::{parse_slot_lock, printable, slot_number};
 use redlock_quorum::{InspectError, Inspection, JobStatus, OnceJob, Redlock};
 
-use crate::messages::warn;
+use crate::exit::CommandError;
 
 /// Schedules with longer periods use the local time. They would be skipped on the day on which the clocks are
 /// changed, if their periods were counted in UTC.
@@ -23,47 +22,49 @@ pub(crate) fn period_number(period: Duration) -> u128 {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         return slot_number(since_1970, period);
     }
-    static ZONE_CHECK: Once = Once::new();
     let now = ZonedDateTime::now();
-    ZONE_CHECK.call_once(|| {
-        warn_of_unknown_zone();
-        warn_of_ignored_file(&now);
-    });
     let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
     // Local periods have whole seconds. This is part of the data format.
     let period = Duration::from_secs(period.as_secs());
     slot_number(Duration::from_secs(local_seconds.unsigned_abs()), period)
 }
 
-/// Bundled time zones would avoid this problem, but would shift the slots of existing jobs.
-fn warn_of_unknown_zone() {
-    let Some(zone) = std::env::var_os("TZ") else { return };
-    let zone = zone.to_string_lossy();
-    if TimeZone::try_system().is_err() && !UTC_ALIASES.contains(&zone.trim_start_matches(':')) {
-        warn(format_args!(
-            "TZ is {}, but this time zone was not found, so --every counts in UTC. A machine that finds it \
-             can run the job a second time: install tzdata, or correct TZ",
-            printable(&zone)
-        ));
+/// Fails if `--every` would count its periods in another zone than the one that is configured. A machine with
+/// the right zone would then run the job a second time.
+pub(crate) fn check_time_zone(every: Option<Duration>) -> Result<(), CommandError> {
+    if every.is_none_or(|period| period <= MAX_UTC_PERIOD) {
+        return Ok(());
     }
+    let Some(problem) = unknown_zone().or_else(ignored_file) else { return Ok(()) };
+    Err(CommandError(format!("--every counts periods above 1h in local time, but {problem}")))
+}
+
+/// Bundled time zones would avoid this problem, but would shift the slots of existing jobs.
+fn unknown_zone() -> Option<String> {
+    let zone = std::env::var_os("TZ")?;
+    let zone = zone.to_string_lossy();
+    let is_unknown = TimeZone::try_system().is_err() && !UTC_ALIASES.contains(&zone.trim_start_matches(':'));
+    is_unknown.then(|| {
+        format!("TZ is {}, and this time zone was not found: install tzdata, or correct TZ", printable(&zone))
+    })
 }
 
 /// If the file is a link, jiff takes the zone from the name of its target, and reads no file for `UTC`. So it
 /// misses a zone that is mounted over that target. Using the file would shift the slots of existing jobs.
-fn warn_of_ignored_file(now: &ZonedDateTime) {
-    let Some(path) = zone_file() else { return };
-    let Ok(bytes) = std::fs::read(&path) else { return };
-    let Ok(zone) = TimeZone::tzif(&path, &bytes) else { return };
-    let offset = zone.to_offset(now.timestamp());
-    if offset != now.offset() {
-        warn(format_args!(
-            "{} has the offset {offset}, but --every counts in UTC{}, because it uses only the name of the \
-             zone that this file links to. A machine in UTC{offset} can run the job a second time: set TZ to \
-             the name of your zone, such as Europe/London",
-            printable(&path),
-            now.offset()
-        ));
-    }
+fn ignored_file() -> Option<String> {
+    const MONTH: Duration = Duration::from_secs(30 * 86_400);
+    let path = zone_file()?;
+    let zone = TimeZone::tzif(&path, &std::fs::read(&path).ok()?).ok()?;
+    let now = ZonedDateTime::now();
+    // A whole year, or London over UTC would work all winter, and begin to fail in spring.
+    let times = (0..12).map(|months| now.timestamp() + MONTH * months);
+    let mut offsets = times.map(|time| (zone.to_offset(time), now.time_zone().to_offset(time)));
+    let (of_file, of_link) = offsets.find(|(of_file, of_link)| of_file != of_link)?;
+    Some(format!(
+        "{} has the offset {of_file}, and the zone that it links to has {of_link}: set TZ to the name of your \
+         zone, such as Europe/London",
+        printable(&path)
+    ))
 }
 
 /// Returns the file with the local time zone. `None` if `TZ` has a name or a rule instead.

@@ -21,6 +21,19 @@ pub(crate) fn job_name(text: &str) -> Result<String, String> {
     name(text)
 }
 
+/// Reads the slot of a job that is to run. A text that nothing has replaced is the same at each start, so the
+/// job would run only once. Doubtful texts, such as `a$b`, can be real names, and only get a warning.
+pub(crate) fn slot_to_run(text: &str) -> Result<String, String> {
+    let is_variable =
+        |bytes: &[u8]| bytes[0] == b'$' && bytes[1].is_ascii_uppercase() && bytes[2].is_ascii_uppercase();
+    if ["$(", "${", "{{", "`"].iter().any(|mark| text.contains(mark))
+        || text.as_bytes().windows(3).any(is_variable)
+    {
+        return Err("no shell or template has replaced this text, so the program would run once, and then never again. Start redlock in a shell, or use --every".to_owned());
+    }
+    name(&slot_name(text)?)
+}
+
 /// Reads the slot that `status` asks for.
 pub(crate) fn slot_name(text: &str) -> Result<String, String> {
     if text.is_empty() {
@@ -87,6 +100,16 @@ pub(crate) fn period(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slot_that_nothing_has_replaced_is_refused() {
+        for text in ["$(date +%F)", "v$VERSION", "${v}", "`date`", "{{ .Values.version }}", "$CI", ""] {
+            assert!(slot_to_run(text).is_err(), "{text}");
+        }
+        for text in ["v42", "100 $", "a$b", "$A", "$Ab", "$1", "{a}", "US$5", "Büro$Ä"] {
+            assert_eq!(slot_to_run(text).as_deref(), Ok(text));
+        }
+    }
 
     #[test]
     fn variables_and_commands_that_no_shell_has_replaced_are_found() {

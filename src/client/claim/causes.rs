@@ -62,7 +62,7 @@ impl ActiveClaim {
     fn explain(&self, mut failure: AcquireFailure, now: Instant) -> Cause {
         match &self.recovery {
             Some(recovery) => recovery.explain(&mut failure, now),
-            None => failure.report.explain_waits(|node| self.context.nodes[node].why_it_waits()),
+            None => failure.report.explain_waits(|node| self.context.why_it_waits(node)),
         }
         Cause::Nodes(Arc::new(failure))
     }

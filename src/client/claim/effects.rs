@@ -7,7 +7,8 @@ use crate::client::claim::results::ToLog;
 use crate::client::claim::{ActiveClaim, Effects, Purpose};
 use crate::node::backend::Observed;
 use crate::protocol::event::{Loss, ReleaseOutcome};
-use crate::protocol::settings::{Renewal, SHORT_MARGIN};
+use crate::protocol::reservation::is_reservation;
+use crate::protocol::settings::Renewal;
 use crate::protocol::wire::Answer;
 use crate::system::sync::lock;
 
@@ -30,17 +31,21 @@ impl ActiveClaim {
     fn end_hold(&self, loss: Option<Loss>) -> bool {
         let state = lock(&self.state);
         let (gate, is_revoked) = (state.gate.clone(), state.is_revoked);
+        // The holder can get here before the thread that has found the loss.
+        let known_loss = loss.or(state.results.loss);
         drop(state);
         gate.iter().for_each(Self::request_release);
         self.context
             .observe(|| Observed::HoldEnds { hold: self.address(), is_lost: loss.is_some() || is_revoked });
-        self.held.get().is_some_and(|held| held.end(loss))
+        self.held.get().is_some_and(|held| held.end(known_loss))
     }
 
     /// Warns once per client if a waiter finds a key that outlives `max_ttl`. Restart protection would end
     /// before that lock.
     pub(super) fn log_long_key(&self, reply: &Answer) {
-        let (Answer::Seen(Some(state)) | Answer::OnWaitList(Some(state))) = reply else { return };
+        let Some(state) = reply.sighting().flatten().filter(|key| !is_reservation(&key.value)) else {
+            return;
+        };
         let max_ttl = self.config.max_ttl;
         let is_long = state.expires_in.is_none_or(|left| left > self.config.longest_life(max_ttl));
         if is_long && !self.context.has_logged_long_key.swap(true, Ordering::Relaxed) {
@@ -88,18 +93,12 @@ impl ActiveClaim {
                 "it was not extended in time, and renewal is off".to_owned()
             }
             Loss::Expired if stall >= self.config.renewal_span() / 4 => format!(
-                "this process did not run for at least {stall:.1?}, so the renewal was late. The process was paused, or its tokio \
-                 runtime was blocked or overloaded: move blocking work to run_blocking, or build the client with own_thread(true)"
+                "this process did not run for at least {stall:.1?}, so the renewal was late. The process was paused or \
+                 overloaded, or the client has own_thread(false) and its tokio runtime was blocked"
             ),
             loss => loss.to_string(),
         };
         let last_renewal = last_renewal.map_or_else(String::new, |report| report.to_string());
-        let is_at_limit =
-            loss == Loss::HoldAtMost || (loss == Loss::Expired && self.config.renewal == Renewal::Never);
-        let advice = match is_at_limit && !self.config.is_margin_set {
-            true => format!(" within {SHORT_MARGIN:?}: set margin to give it more time"),
-            false => String::new(),
-        };
-        warn!(?key, ?loss, %last_renewal, "lock lost: {why}. The holder must stop{advice}");
+        warn!(?key, ?loss, %last_renewal, "lock lost: {why}. The holder must stop");
     }
 }

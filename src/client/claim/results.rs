@@ -1,5 +1,9 @@
 //! What a claim has told its callers: results that they wait for, and messages for the log.
 
+use std::collections::BTreeMap;
+
+use tokio::sync::oneshot;
+
 use crate::client::cause::Cause;
 use crate::protocol::event::{ExtensionFailure, Loss, Notice, ReleaseOutcome, Ticket};
 use crate::protocol::report::Report;
@@ -7,9 +11,10 @@ use crate::protocol::report::Report;
 #[derive(Default)]
 pub(super) struct Results {
     pub(super) acquired: Option<Result<(), Cause>>,
-    /// The calls of `extend` that still wait, and their results.
-    extensions: Vec<(Ticket, Option<Result<(), ExtensionFailure>>)>,
+    /// Where to send the result of each call of `extend`, by its ticket. So a result wakes only its caller.
+    extensions: BTreeMap<u64, oneshot::Sender<Result<(), ExtensionFailure>>>,
     tickets: u64,
+    pub(super) loss: Option<Loss>,
     pub(super) released: Option<(ReleaseOutcome, Report)>,
 }
 
@@ -22,6 +27,14 @@ pub(super) struct ToLog {
     pub(super) release: Option<ReleaseOutcome>,
 }
 
+impl ToLog {
+    /// Returns whether a loss or a failed release is logged.
+    pub(super) fn has_failure(&self) -> bool {
+        use ReleaseOutcome::{Expired, TakenOver, Unknown};
+        self.loss.is_some() || matches!(self.release, Some(Expired | TakenOver | Unknown))
+    }
+}
+
 impl Results {
     /// Returns `true` if waiting callers must check again.
     pub(super) fn record(&mut self, notice: Notice, to_log: &mut ToLog) -> bool {
@@ -32,13 +45,17 @@ impl Results {
             }
             // `share_cause` has stored the result.
             Notice::Failed(_) => {}
-            Notice::Extended(ticket, result) => {
+            Notice::Extended(Ticket(ticket), result) => {
                 // If the caller no longer waits, the result is dropped.
-                if let Some(extension) = self.extension(ticket) {
-                    *extension = Some(result);
+                if let Some(caller) = self.extensions.remove(&ticket) {
+                    let _ = caller.send(result);
                 }
+                return false;
             }
-            Notice::Lost(loss) => to_log.loss = Some(loss),
+            Notice::Lost(loss) => {
+                to_log.loss = Some(loss);
+                self.loss = Some(loss);
+            }
             Notice::Released { outcome, report, .. } => {
                 to_log.release = Some(outcome);
                 self.released = Some((outcome, report));
@@ -51,19 +68,12 @@ impl Results {
         true
     }
 
-    /// The place for the result of an extension. `None` if no caller waits for it.
-    pub(super) fn extension(&mut self, ticket: Ticket) -> Option<&mut Option<Result<(), ExtensionFailure>>> {
-        self.extensions.iter_mut().find(|(waiting, _)| *waiting == ticket).map(|(_, result)| result)
-    }
-
-    pub(super) fn expect_extension(&mut self) -> Ticket {
-        let ticket = Ticket(self.tickets);
+    /// The claim answers each ticket that it gets, at the latest when the hold ends.
+    pub(super) fn expect_extension(&mut self) -> (Ticket, oneshot::Receiver<Result<(), ExtensionFailure>>) {
+        let (sender, result) = oneshot::channel();
+        let ticket = self.tickets;
         self.tickets += 1;
-        self.extensions.push((ticket, None));
-        ticket
-    }
-
-    pub(super) fn forget_extension(&mut self, ticket: Ticket) {
-        self.extensions.retain(|(other, _)| *other != ticket);
+        self.extensions.insert(ticket, sender);
+        (Ticket(ticket), result)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::panic::RefUnwindSafe;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, future};
@@ -20,7 +20,7 @@ use crate::protocol::wire::{Command, Key, Value};
 use crate::system::sync::lock;
 use crate::system::thread::BackgroundThread;
 use crate::testing::MemoryNodes;
-use crate::{AcquireError, ConnectError, Once, RedlockBuilder, Skipped};
+use crate::{AcquireError, ConnectError, Once, RedlockBuilder};
 
 const MOMENT: Duration = Duration::from_millis(100);
 
@@ -40,7 +40,8 @@ impl<T> fmt::Debug for Filter<T> {
 impl Backend for Filter<Arc<dyn Backend>> {
     fn start(&self, settings: &ClientConfig, events: Arc<dyn NodeEvents>) -> Result<Started, ConnectError> {
         // `MemoryNodes` ignores the setting `own_thread`.
-        let own_thread = settings.has_own_thread.then(|| Arc::new(BackgroundThread::start()));
+        let own_thread =
+            settings.has_own_thread.then(|| Arc::new(BackgroundThread::start().expect("a thread")));
         let _context = own_thread.as_ref().map(|thread| thread.runtime.enter());
         let mut started = self.inner.start(settings, events)?;
         started.environment.own_thread.clone_from(&own_thread);
@@ -84,6 +85,7 @@ fn filtered(
         hangs: Arc::new(hangs),
         unanswered: Mutex::default(),
     }))
+    .own_thread(false)
 }
 
 fn is_release_of(command: &Command, name: &str) -> bool {
@@ -210,7 +212,7 @@ async fn lock_that_is_lost_before_it_gets_its_gate_releases_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn job_that_loses_the_lock_of_all_slots_does_not_start() {
+async fn job_that_loses_the_lock_of_all_slots_starts_only_when_it_is_free_again() {
     let nodes = MemoryNodes::like_production(1, 1);
     // The check of the scripts is the last step before the start.
     let probe = Value::from_wire(b"script-check:extend");
@@ -223,6 +225,34 @@ async fn job_that_loses_the_lock_of_all_slots_does_not_start() {
         nodes.lose("once:report");
         nodes.hold("once:report", Duration::from_secs(60));
     };
-    let (result, _) = tokio::join!(job.run_to_end(async |_| ()), timeout(Duration::from_secs(60), take_over));
-    assert_eq!(result.expect("a quorum"), Once::Skipped(Skipped::Running));
+    let begin = tokio::time::Instant::now();
+    let run =
+        job.run_to_end(async |_| assert!(begin.elapsed() > Duration::from_secs(59), "{:?}", begin.elapsed()));
+    let (result, _) = tokio::join!(run, timeout(Duration::from_secs(60), take_over));
+    assert_eq!(result.expect("a quorum"), Once::Ran(()));
+}
+
+/// Behind the checks of all locks, the renewals that are due would come too late.
+#[tokio::test(start_paused = true)]
+async fn reconnect_does_not_check_all_locks_at_once() {
+    const LOCKS: usize = 5_000;
+    static CHECKS: AtomicUsize = AtomicUsize::new(0);
+    let nodes = MemoryNodes::like_production(1, 1);
+    let builder = filtered(&nodes, |command| {
+        CHECKS.fetch_add(usize::from(matches!(command, Command::Extend { .. })), Ordering::Relaxed);
+        false
+    });
+    let (redlock, mut guards) = (builder.connect_lazy().expect("valid"), Vec::new());
+    for number in 0..LOCKS {
+        guards.push(redlock.mutex(number.to_string()).acquire().await.expect("free"));
+    }
+    sleep(MOMENT).await;
+    nodes.restart(0);
+    nodes.delay(0, 3 * MOMENT);
+    sleep(MOMENT).await;
+    assert!((1..LOCKS).contains(&CHECKS.load(Ordering::Relaxed)), "{CHECKS:?}");
+    // The others follow the first answers, long before their next renewal.
+    sleep(10 * MOMENT).await;
+    assert_eq!(CHECKS.load(Ordering::Relaxed), LOCKS);
+    assert!(guards.iter().all(|guard| !guard.is_lost()));
 }

@@ -18,6 +18,7 @@ use crate::protocol::event::{AcquireFailure, FailureReason};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::Command;
 use crate::system::clock::sleep_until;
+use crate::system::sync;
 
 /// Unless the quorum is slow, a claim that is polled has its first result within this number of node
 /// timeouts: four to prepare a new namespace, one for the attempt, and one to find the holder.
@@ -73,7 +74,14 @@ pub(crate) async fn try_take(call: &Call, lock: &CheckedLock, end: Instant) -> R
 /// error, a later [`take`] finds the reason.
 pub(super) async fn take_if_free(call: &Call, lock: &CheckedLock) -> Option<WonLock> {
     let position = enter_if_free(call, lock)?;
-    claim(call, lock, AcquireDeadline::OnceUntil(call.ends_at()), position).await.ok()
+    let result = claim(call, lock, AcquireDeadline::OnceUntil(call.ends_at()), position).await;
+    // Then `take` joins the queue without another attempt.
+    if matches!(result, Err(AcquireError::Held(_)))
+        && let Some(position) = call.request.client.locks.try_enter(&lock.key)
+    {
+        position.with_queue(|queue| queue.turns.record_waiters(true));
+    }
+    result.ok()
 }
 
 /// Takes the turn, unless a local caller is first, or the nodes have just notified another client.
@@ -123,7 +131,7 @@ pub(super) struct Turn {
     pub(super) waits_since: Instant,
     /// An attempt would fail, so the claim begins by joining the wait lists.
     pub(super) is_held: bool,
-    /// See [`Claim::polling_from`].
+    /// Set for a permit, which has no queue on the nodes. See [`Claim::polling_from`].
     pub(super) polls_from: Option<Instant>,
 }
 
@@ -154,13 +162,14 @@ impl Turn {
         let yield_time = turns.yield_time(|| request.now()).or(self.is_held.then_some(Duration::ZERO));
         // In a block, so that the future does not contain the claim.
         let active = {
-            let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline)
-                .waiting_since(turns.after_last_turn(self.waits_since));
+            let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline);
+            claim = match self.polls_from {
+                Some(origin) => claim.polling_from(origin),
+                None => claim.queueing(*sync::lock(&client.context.ticket_clock), turns.round_trip()),
+            };
+            claim = claim.waiting_since(turns.after_last_turn(self.waits_since));
             if let Some(at_least) = yield_time {
                 claim = claim.yielding_first(at_least);
-            }
-            if let Some(origin) = self.polls_from {
-                claim = claim.polling_from(origin);
             }
             if let Some(recovery) = &recovery {
                 claim = claim.of_kind(recovery.kind());
@@ -184,7 +193,12 @@ impl Turn {
         if client.is_closed() {
             return Err(AcquireError::Closed);
         }
-        yield_time.into_iter().for_each(|yielded_for| won.record_yield(yielded_for));
+        if let Some(yielded_for) = yield_time {
+            won.record_yield(yielded_for);
+        }
+        if self.polls_from.is_none() && !deadline.is_once() {
+            won.record_win(self.waits_since);
+        }
         won.begin_hold(group);
         Ok(won)
     }
@@ -267,7 +281,7 @@ mod tests {
         futures::future::join_all(waits.iter().map(|wait| wait(mutex.clone()))).await;
         // Callers that gave up do not block the next one.
         guard.release().await.expect("held until now");
-        assert!(mutex.try_acquire().await.expect("all nodes answer").is_some());
+        assert!(mutex.try_acquire().await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

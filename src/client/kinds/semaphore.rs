@@ -29,6 +29,7 @@ use crate::error::{AcquireError, Held};
 use crate::node::backend::Observed;
 use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::round::Round;
+use crate::protocol::settings::MAX_PERMITS;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command, Key};
 use crate::system::sync::lock;
@@ -37,6 +38,8 @@ use crate::system::sync::lock;
 /// permits are free each time, so that ends by itself. After this many tries without such progress, the call
 /// treats all permits as held.
 const MAX_TRIES: usize = 8;
+
+const PREFIX: &[u8] = b"semaphore:";
 
 #[derive(Clone)]
 pub(crate) struct Permits {
@@ -47,7 +50,14 @@ pub(crate) struct Permits {
 impl Permits {
     /// The name of the lock of a permit. The number comes last, so two semaphores never have the same lock.
     pub(crate) fn resource(&self, permit: &str) -> Vec<u8> {
-        [b"semaphore:", &*self.name, b":", permit.as_bytes()].concat()
+        [PREFIX, &*self.name, b":", permit.as_bytes()].concat()
+    }
+
+    /// Returns whether a permit of some semaphore has the lock with this name.
+    pub(crate) fn is_resource(resource: &[u8]) -> bool {
+        let Some(rest) = resource.strip_prefix(PREFIX) else { return false };
+        let Some(colon @ 1..) = rest.iter().rposition(|byte| *byte == b':') else { return false };
+        (1..=MAX_PERMITS).any(|number| number.to_string().as_bytes() == &rest[colon + 1..])
     }
 
     /// Returns the lock of a permit, with the settings of `all`. `index` begins at 0.

@@ -21,6 +21,7 @@ use crate::protocol::round::{Round, RoundId};
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, NodeAnswer, NodeIndex};
+use crate::protocol::witness::Loss;
 use crate::system::clock::{Clock, strict_timeout_at, timeout_at};
 use crate::system::sync::lock;
 
@@ -142,7 +143,7 @@ impl NodeRecovery {
 
     /// Adds to the failure of a fenced lock why nodes cannot vote. It stays `NotReady` only if waiting helps.
     pub(crate) fn explain(&self, failure: &mut AcquireFailure, now: Instant) {
-        failure.report.explain_waits(|_| Some(MARKER_IS_MISSING.into()));
+        failure.report.explain_waits(|node| Some(self.why_it_waits(node, now)));
         if !matches!(failure.reason, FailureReason::NotReady { .. } | FailureReason::NoQuorum) {
             return;
         }
@@ -152,6 +153,18 @@ impl NodeRecovery {
         } else if let FailureReason::NotReady { at } = &mut failure.reason {
             // One more request allows the nodes to vote.
             *at = now.max(*at) + self.config.node_timeout;
+        }
+    }
+
+    fn why_it_waits(&self, node: NodeIndex, now: Instant) -> Arc<str> {
+        let has_marker = lock(&self.state).marker_recovery.can_vote(node);
+        let loss = self
+            .context
+            .upgrade()
+            .and_then(|context| context.voters.borrow().loss_for_fenced_locks(node, now));
+        match loss {
+            Some(loss) if has_marker || loss == Loss::Eviction => loss.to_string().into(),
+            _ => MARKER_IS_MISSING.into(),
         }
     }
 

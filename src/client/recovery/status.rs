@@ -7,7 +7,7 @@ use crate::protocol::fencing::floor::Obstacle;
 use crate::protocol::fencing::recovery::MarkerRecovery;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::settings::{LONGEST_TTL, LockConfig};
-use crate::protocol::text::printable;
+use crate::protocol::text::quoted;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::NodeIndex;
 
@@ -72,7 +72,7 @@ impl Status {
         if self == before {
             return;
         }
-        let namespace = printable(&String::from_utf8_lossy(namespace));
+        let namespace = quoted(namespace);
         let waits_for_reconfigure = self.was_refused && config.waits_for_reconfigure;
         if waits_for_reconfigure && !before.was_refused {
             warn!(

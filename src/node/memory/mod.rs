@@ -6,6 +6,7 @@
 //! | `process.rs` | the back end of `memory://`. It needs none of the files below |
 //! | `clock.rs` | the clock of a node, which can be wrong |
 //! | `host.rs` | the interface of simulated processes |
+//! | `witness.rs` | how clients detect flushes and evictions |
 //! | `server.rs` | one node, its connections and their faults |
 //! | `mod.rs` | the back end of tests: a group of nodes, and its clients |
 
@@ -24,9 +25,11 @@ use crate::system::sync::lock;
 
 mod clock;
 mod host;
+mod in_flight;
 pub(crate) mod process;
 mod server;
 mod sweeper;
+mod witness;
 
 pub use self::clock::Skew;
 pub use self::host::Partition;
@@ -39,8 +42,8 @@ pub(crate) struct MemoryGroup {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) host: Option<Arc<dyn Host>>,
     pub(crate) seed: u64,
-    /// Whether clients notice restarts and changed keys, as with real servers. Otherwise, a restarted node
-    /// can vote at once.
+    /// Whether clients notice restarts, flushes, evictions and changed keys, as with real servers. Otherwise,
+    /// a node that has lost data can vote at once.
     pub(crate) is_like_production: bool,
     /// For locks that a test sets without a client.
     pub(crate) entropy: SeededEntropy,
@@ -98,7 +101,7 @@ impl Backend for MemoryGroup {
         let partitions = self.host.as_ref().map(|host| host.connects(number)).unwrap_or_default();
         // Keep `clients` locked, so that a client has the same number at all nodes.
         for (index, node) in self.nodes.iter().enumerate() {
-            node.accept(index, events.clone(), voters.clone());
+            node.accept(index, events.clone(), &settings.namespace, voters.clone());
         }
         drop(clients);
         partitions.into_iter().for_each(|(node, partition)| self.nodes[node].cut(number, partition));

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use super::in_flight::{InFlight, hold_paused_clock};
 use super::sweeper::Sweeper;
 use crate::config::address::MEMORY;
 use crate::config::client::ClientConfig;
@@ -45,7 +46,8 @@ impl Backend for ProcessMemory {
         settings.check_connect_timeout()?;
         let (runtime, own_thread) = runtime_of(settings)?;
         let name = Waiter(unique().to_string().into());
-        let (sender, messages) = unbounded_channel();
+        let (channel, messages) = unbounded_channel();
+        let sender = Sender { channel, has_own_thread: own_thread.is_some() };
         lock(&SHARED)
             .clients
             .insert(name.clone(), Client { sender: sender.clone(), events: Arc::downgrade(&events) });
@@ -71,11 +73,11 @@ struct Shared {
     sweeper: Sweeper,
     clients: BTreeMap<Waiter, Client>,
     /// The holder of each key, and the client that runs it.
-    watchers: BTreeMap<Key, (Weak<dyn Watcher>, UnboundedSender<Message>)>,
+    watchers: BTreeMap<Key, (Weak<dyn Watcher>, Sender)>,
 }
 
 struct Client {
-    sender: UnboundedSender<Message>,
+    sender: Sender,
     events: Weak<dyn NodeEvents>,
 }
 
@@ -84,6 +86,20 @@ enum Message {
     Answer(ReplySender, Answer),
     LockIsFree(Key),
     KeyChanged(Weak<dyn Watcher>),
+}
+
+#[derive(Clone)]
+struct Sender {
+    channel: UnboundedSender<(Message, Option<InFlight>)>,
+    has_own_thread: bool,
+}
+
+impl Sender {
+    /// Returns the message if the runtime of the client has ended.
+    fn send(&self, message: Message) -> Result<(), Message> {
+        // Nobody may drive the runtime of a client without a thread, so its messages could count forever.
+        self.channel.send((message, self.has_own_thread.then(InFlight::new))).map_err(|unsent| unsent.0.0)
+    }
 }
 
 impl Shared {
@@ -137,8 +153,12 @@ impl Messenger for Clients<'_> {
 }
 
 /// The task of a client. It ends when the [`ProcessNode`] is dropped.
-async fn deliver(mut messages: UnboundedReceiver<Message>, name: Waiter, events: Arc<dyn NodeEvents>) {
-    while let Some(message) = messages.recv().await {
+async fn deliver(
+    mut messages: UnboundedReceiver<(Message, Option<InFlight>)>,
+    name: Waiter,
+    events: Arc<dyn NodeEvents>,
+) {
+    while let Some((message, _in_flight)) = messages.recv().await {
         match message {
             Message::Answer(reply, answer) => reply.answer(answer),
             Message::LockIsFree(key) => {
@@ -156,13 +176,13 @@ async fn deliver(mut messages: UnboundedReceiver<Message>, name: Waiter, events:
 struct ProcessNode {
     name: Waiter,
     /// Closed when the runtime of the client has ended.
-    sender: UnboundedSender<Message>,
+    sender: Sender,
 }
 
 impl Node for ProcessNode {
     fn submit(&self, command: Command, reply: ReplySender) -> Deliveries {
         // Without its runtime, the client could not renew a new lock.
-        if self.sender.is_closed() && !matches!(command, Command::Release { .. }) {
+        if self.sender.channel.is_closed() && !matches!(command, Command::Release { .. }) {
             return Deliveries::of(|| reply.answer(Answer::Unknown(Unknown::Refused(Refusal::RuntimeEnded))));
         }
         let mut shared = lock(&SHARED);
@@ -172,6 +192,8 @@ impl Node for ProcessNode {
             // The drop reports that the answer is missing.
             deliveries.append(Deliveries::of(|| drop(unsent)));
         }
+        drop(shared);
+        hold_paused_clock();
         deliveries
     }
 
@@ -194,7 +216,7 @@ impl Node for ProcessNode {
     }
 
     fn sends_last_releases(&self) -> bool {
-        self.sender.is_closed()
+        self.sender.channel.is_closed()
     }
 
     fn scan(&self, prefix: &Key, limit: usize) -> ScanFuture {
@@ -208,6 +230,6 @@ impl Drop for ProcessNode {
     fn drop(&mut self) {
         let mut shared = lock(&SHARED);
         shared.clients.remove(&self.name);
-        shared.watchers.retain(|_, (_, client)| !client.same_channel(&self.sender));
+        shared.watchers.retain(|_, (_, client)| !client.channel.same_channel(&self.sender.channel));
     }
 }

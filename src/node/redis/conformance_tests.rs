@@ -31,7 +31,7 @@ use crate::protocol::store::{LONGEST_LIST, Messenger, Precision, Store, WAIT_LIS
 use crate::protocol::time::{Drift, Instant, Ttl};
 use crate::protocol::wire::{
     Answer, Command, Intent, Key, KeyState, LeaseId, MarkerReport, NodeAnswer, NodeIndex, NotifyNext,
-    Proclamation, Refusal, Signature, Unknown, Usage, Value, Waiter,
+    Proclamation, QueueReport, Refusal, Signature, Unknown, Usage, Value, Waiter,
 };
 use crate::tests::random;
 use futures::future::join_all;
@@ -199,7 +199,6 @@ fn node_that_can_vote(config: NodeConfig, waiter: Waiter, node_events: Arc<dyn N
         owners: ServerOwners::default(),
         connections: [Mutex::default()].into(),
         lingering: Lingering::default(),
-        allows_eviction: false,
         is_read_only: false,
     });
     let notifications = Notifications::new(waiter, 0, node_events, None, "");
@@ -297,9 +296,36 @@ fn trace() -> impl Strategy<Value = Vec<TraceStep>> {
     let step = prop_oneof![2 => wait, 5 => act().prop_map(TraceStep::Act)].prop_map(|step| vec![step]);
     let parts = prop_oneof![
         30 => step, 1 => hand_over(), 1 => marker_recovery(), 2 => releases_at_once(), 2 => writes_at_once(),
-        1 => proposals_at_once(), 2 => polls_at_once(), 3 => readers()
+        1 => proposals_at_once(), 2 => polls_at_once(), 3 => readers(), 3 => queue()
     ];
     vec(parts, 1..40).prop_map(|parts| parts.concat())
+}
+
+/// Two clients queue for one lock, beside a reader and waiters that are only notified.
+fn queue() -> impl Strategy<Value = Vec<TraceStep>> {
+    (key(), our_value()).prop_flat_map(|(key, value)| {
+        let (lock, in_turn) = (|| Just(key.clone()), || Just(key.with(Usage::InTurn)));
+        let (value, linger, retry_for) = (|| Just(value.clone()), Ttl::ZERO, Duration::ZERO);
+        let command = prop_oneof![
+            8 => (lock(), 0..4u64, select(vec![1, 33, 9_000])).prop_map(|(key, ticket, millis)| {
+                let (ticket, window) = (Some(ticket * 100), Duration::from_millis(millis));
+                Command::Enqueue { key, waited: Duration::ZERO, ticket, window }
+            }),
+            4 => (in_turn(), value(), ttl()).prop_map(|(key, value, ttl)| Command::Acquire { key, value, ttl }),
+            3 => (in_turn(), value(), ttl(), fence(), shared_config())
+                .prop_map(|(key, value, ttl, fence, shared_config)| Command::Propose { key, value, ttl, fence, shared_config }),
+            5 => (lock(), value(), notify())
+                .prop_map(move |(key, value, notify)| Command::Release { key, value, linger, retry_for, notify }),
+            2 => lock().prop_map(|key| Command::LeaveWaitList { key }),
+            1 => lock().prop_map(|key| Command::JoinWaitList { key, waited: Duration::ZERO }),
+            1 => (Just(key.with(Usage::Admitted)), value(), ttl()).prop_map(|(key, value, ttl)| Command::Acquire { key, value, ttl }),
+        ];
+        let step = prop_oneof![
+            12 => (any::<bool>(), command).prop_map(|(in_full, command)| TraceStep::Act(Act::Ask { in_full, command })),
+            1 => (lock(), 0..=1u64).prop_map(|(key, later)| TraceStep::WaitForTheEnd { key, earlier: 0, later }),
+        ];
+        vec(step, 1..20)
+    })
 }
 
 /// Readers share one lock, while writers, waiters and an operator get in their way.
@@ -701,7 +727,9 @@ struct Played {
 impl Played {
     /// Checks that rare answers occurred, too. Only with enough test sequences.
     fn assert_all_was_seen(&self) {
-        const ALL: [&str; 47] = [
+        const ALL: [&str; 49] = [
+            "queued",
+            "queued, and reserved",
             "reader granted",
             "reader denied",
             "reader present",
@@ -844,7 +872,7 @@ impl<'a> TestClients<'a> {
             for moment in moments.clone() {
                 let mut store = store.clone();
                 let expected = self.say(&mut store, at(moment), act);
-                if expected != said {
+                if expected != reported_at(moment, &moments, said.clone()) {
                     others.push(expected);
                 } else if !agree.contains(&store) {
                     agree.push(store);
@@ -991,6 +1019,17 @@ impl<'a> TestClients<'a> {
     }
 }
 
+/// A script reads the clock once for the remaining time of a key, and again for the time that it reports. So
+/// a reported time within `moments` counts as `moment`.
+fn reported_at(moment: u64, moments: &RangeInclusive<u64>, mut said: Said) -> Said {
+    if let Said::Answer(NodeAnswer { reply: Answer::Queued(report), .. }, _) = &mut said
+        && moments.contains(&(report.time / 1_000))
+    {
+        report.time = moment * 1_000;
+    }
+    said
+}
+
 /// Returns `true` if the key expires between two readings of the clock. A script may then have seen the key,
 /// but not its remaining time.
 fn ends_within(possible: &Possible, act: &Act, moments: &RangeInclusive<u64>) -> bool {
@@ -1055,6 +1094,8 @@ fn kind(act: &Act, said: &Said) -> Option<&'static str> {
         Answer::Deleted { others_wait: true } => "deleted, and others wait",
         Answer::OnWaitList(None) => "enlisted",
         Answer::OnWaitList(Some(_)) => "enlisted behind a holder",
+        Answer::Queued(report) if report.is_reserved => "queued, and reserved",
+        Answer::Queued(_) => "queued",
         Answer::LeftWaitList => "delisted",
         Answer::Seen(None) => "free",
         Answer::Seen(Some(KeyState { expires_in: None, .. })) => "stands for ever",
@@ -1072,7 +1113,7 @@ fn kind(act: &Act, said: &Said) -> Option<&'static str> {
         Answer::CanVote(_) => "can vote",
         Answer::CannotVote(_) => "observed",
         Answer::Unknown(Unknown::Refused(Refusal::OtherRules(_))) => "other vote_check",
-        Answer::Unknown(_) => return None,
+        Answer::Unknown(_) | Answer::MayBeEvicted { .. } => return None,
     })
 }
 
@@ -1110,6 +1151,9 @@ fn as_the_store_knows(answer: NodeAnswer) -> NodeAnswer {
         Answer::CannotVote(report) => {
             let highest = FencingToken::new(report.highest.as_u64() / 1_000 * 1_000);
             Answer::CannotVote(MarkerReport { highest, ..report })
+        }
+        Answer::Queued(report) => {
+            Answer::Queued(Box::new(QueueReport { time: report.time / 1_000 * 1_000, ..*report }))
         }
         Answer::Unknown(Unknown::Refused(Refusal::OtherRules(_))) => {
             Answer::Unknown(Unknown::Refused(Refusal::OtherRules(None)))

@@ -10,9 +10,10 @@ use super::messages::{Notifications, Watched};
 use super::owners::ServerOwners;
 use super::timeouts::Timeouts;
 use super::transport::linger::Lingering;
-use crate::protocol::restart_check::Voters;
+use crate::protocol::restart_check::{NodeWaits, Voters};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::NodeIndex;
+use crate::protocol::witness::{Look, Verdict};
 use crate::system::sync::lock;
 
 /// One node. Kept over reconnects.
@@ -34,9 +35,7 @@ pub(super) struct AllNodes {
     /// One for each node. `None` while it is disconnected.
     pub(super) connections: Box<[Mutex<Option<Activity>>]>,
     pub(super) lingering: Lingering,
-    /// Whether fenced locks are allowed on a server that may evict them.
-    pub(super) allows_eviction: bool,
-    /// The client acquires no locks, so it must not store a number of votes.
+    /// The client acquires no locks, so it must not store a number of votes, or a witness.
     pub(super) is_read_only: bool,
 }
 
@@ -52,10 +51,29 @@ pub(super) struct Activity {
 }
 
 impl NodeContext {
-    /// Returns the time from which the node can vote. If all nodes started recently, this time can become
-    /// earlier when the last node is connected.
+    /// Returns the time from which the node can vote for plain locks.
     pub(super) fn votes_from(&self) -> Instant {
         self.all.voters.borrow().votes_from(self.index)
+    }
+
+    pub(super) fn waits(&self) -> NodeWaits {
+        self.all.voters.borrow().waits(self.index)
+    }
+
+    pub(super) fn uses_witness(&self) -> bool {
+        !self.all.is_read_only && self.all.voters.borrow().witness(self.index).is_on()
+    }
+
+    /// Passes a look to the voters. A busy client looks hundreds of times per second, so only a change of a
+    /// present wait wakes their subscribers.
+    pub(super) fn receive_look(&self, now: Instant, look: &Look) -> Verdict {
+        let mut verdict = Verdict::Unused;
+        self.all.voters.send_if_modified(|voters| {
+            let before = voters.votes_from(self.index).max(now);
+            verdict = voters.receive_look(self.index, now, look);
+            voters.votes_from(self.index).max(now) != before
+        });
+        verdict
     }
 
     /// Returns whether to start another attempt or probe beside a slow one, whose connection may be half

@@ -1,6 +1,7 @@
 //! Logs the status of a node when it changes, and keeps its metrics current. A reconnect to the same server
 //! repeats no warning.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -13,6 +14,7 @@ use super::waits::Wait;
 use crate::monitoring;
 use crate::node::risks::Risk;
 use crate::protocol::restart_check::Reason;
+use crate::protocol::witness::Loss;
 use crate::system::clock::{Clock, SystemClock};
 
 /// Only waits that are longer than this are logged.
@@ -35,8 +37,10 @@ pub(super) struct NodeLog {
 #[derive(Default)]
 enum Voting {
     #[default]
-    NeverWaited,
+    Votes,
     Waits(Wait),
+    /// The witness is young. A server that keeps evicting stays in this state.
+    WaitsAfterLoss,
     VotesAfter(Wait),
 }
 
@@ -84,22 +88,35 @@ impl NodeLog {
         }
     }
 
-    /// Follows a connected node until it can vote.
-    pub(super) async fn voting(&mut self, node: &NodeContext, wait: Option<&Wait>) {
-        let is_long = timeout(LONG_WAIT, wait_until_it_can_vote(node)).await.is_err();
-        if is_long
-            && let Some(wait) = wait
-            && !self.has_shown(wait)
-        {
-            log_wait(node, wait);
-            self.voting = Voting::Waits(wait.clone());
+    /// Follows a connected node through `wait`, and through each later wait after a loss of keys.
+    pub(super) async fn voting(&mut self, node: &NodeContext, wait: Option<&Wait>) -> Infallible {
+        let name = node.target.name();
+        let mut voters = node.all.voters.subscribe();
+        loop {
+            if timeout(LONG_WAIT, wait_until_it_can_vote(node)).await.is_err() {
+                let loss = voters.borrow().loss(node.index);
+                match (loss, wait) {
+                    (Some(_), _) if matches!(self.voting, Voting::WaitsAfterLoss) => {}
+                    (Some(loss), _) => {
+                        log_wait(node, &loss.to_string(), loss == Loss::Unknown);
+                        self.voting = Voting::WaitsAfterLoss;
+                    }
+                    (None, Some(wait)) if !self.has_shown(wait) => {
+                        log_wait(node, &wait.why, wait.reason == Reason::Age);
+                        self.voting = Voting::Waits(wait.clone());
+                    }
+                    (None, _) => {}
+                }
+            }
+            wait_until_it_can_vote(node).await;
+            if matches!(self.voting, Voting::Waits(_) | Voting::WaitsAfterLoss) {
+                info!(node = name, "node can vote now");
+                self.voting = wait.cloned().map_or(Voting::Votes, Voting::VotesAfter);
+            }
+            monitoring::node_can_vote(name, true);
+            let _ = voters.wait_for(|voters| SystemClock.now() < voters.votes_from(node.index)).await;
+            monitoring::node_can_vote(name, false);
         }
-        wait_until_it_can_vote(node).await;
-        if let Voting::Waits(wait) = &self.voting {
-            info!(node = node.target.name(), "node can vote now");
-            self.voting = Voting::VotesAfter(wait.clone());
-        }
-        monitoring::node_can_vote(node.target.name(), true);
     }
 
     fn has_shown(&self, wait: &Wait) -> bool {
@@ -114,13 +131,12 @@ fn without_ids(reason: &str) -> String {
     words.filter(|word| !word.contains(char::is_numeric)).collect()
 }
 
-fn log_wait(context: &NodeContext, wait: &Wait) {
+/// `is_normal` is set if a new deployment has this wait, too.
+fn log_wait(context: &NodeContext, why: &str, is_normal: bool) {
     const MESSAGE: &str = "node cannot vote yet: it may have lost locks that are still held";
     let node = context.target.name();
-    let why = &*wait.why;
     let ready_in = format!("{:.1?}", context.votes_from().since(SystemClock.now()));
-    // In a new deployment, this is normal.
-    if wait.reason == Reason::Age {
+    if is_normal {
         info!(node, why, %ready_in, "{MESSAGE}");
     } else {
         warn!(node, why, %ready_in, "{MESSAGE}");

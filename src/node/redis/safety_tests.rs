@@ -13,17 +13,14 @@ use tokio::time::timeout;
 use super::address::target::Target;
 use super::context::{AllNodes, NodeContext};
 use super::dispatcher::{Dispatcher, Ending};
-use super::eligibility::{admit, leave};
 use super::mailbox::Mailbox;
 use super::messages::{Notifications, Watched};
 use super::owners::ServerOwners;
 use super::pipeline::{CommandRequest, NodeRequest};
 use super::timeouts::Timeouts;
-use super::topology::discovery::Established;
 use super::transport::connection::{Connection, Reader};
 use super::transport::linger::Lingering;
 use super::transport::link::Link;
-use super::waits::Waits;
 use super::{info, state};
 use crate::node::{Listener, NodeEvents, ReplySender};
 use crate::protocol::fencing::marker::{Nonce, SharedConfig, VoteCheck};
@@ -32,7 +29,7 @@ use crate::protocol::restart_check::{Promotion, RestartCheck, RestartProtection,
 use crate::protocol::round::RoundId;
 use crate::protocol::time::{Drift, Ttl};
 use crate::protocol::wire::{
-    Answer, Command, Intent, Key, NodeAnswer, NodeIndex, NotifyNext, Unknown, Value, Waiter,
+    Answer, Command, Intent, Key, NodeAnswer, NodeIndex, NotifyNext, Unknown, Usage, Value, Waiter,
 };
 use crate::system::clock::{Clock, SystemClock};
 use crate::system::sync::lock;
@@ -60,7 +57,6 @@ pub(super) fn nodes(addresses: &[&str], protection: RestartProtection) -> Vec<Ar
         owners: ServerOwners::default(),
         connections: targets.iter().map(|_| Mutex::default()).collect(),
         lingering: Lingering::default(),
-        allows_eviction: false,
         is_read_only: false,
     });
     let node = |(index, target)| NodeContext {
@@ -224,25 +220,6 @@ async fn second_vote_on_a_master_grants_and_renews_nothing() {
     }
 }
 
-/// The address of the first node may lead to an old server by now, which has locks.
-#[test]
-fn disconnected_node_does_not_prove_that_all_servers_are_new() {
-    for is_connected in [true, false] {
-        let nodes = nodes(&["a", "b"], RestartProtection::Standard);
-        let connect = |node: &NodeContext| {
-            let established = Established { link: link(node).0, master: None, unfit: None };
-            assert!(admit(node, established, &mut Waits::new(false)).is_ok());
-        };
-        connect(&nodes[0]);
-        if !is_connected {
-            leave(&nodes[0], None);
-        }
-        connect(&nodes[1]);
-        let wait = nodes[1].votes_from().since(SystemClock.now());
-        assert_eq!(wait < TTL.as_duration() / 2, is_connected, "{wait:?}");
-    }
-}
-
 /// Only this number shows that a master with the same `run_id` was replaced in between.
 #[tokio::test(start_paused = true)]
 async fn check_of_a_marker_names_the_last_failover() {
@@ -318,6 +295,21 @@ async fn refused_batch_is_not_repeated_after_its_releases() {
     rig.send(&[release("a", NotifyNext::Yes), release("b", NotifyNext::Yes)]).await;
     rig.reply(NOSCRIPT).await;
     assert_eq!(rig.calls().await, [""; 0]);
+}
+
+/// The client repeats it without the wait list. After its release, that would leave a key that nobody holds.
+#[tokio::test(start_paused = true)]
+async fn refused_attempt_in_turn_is_repeated_only_before_its_release() {
+    let mut in_turn = acquire("a");
+    *in_turn.key_mut() = key("a").with(Usage::InTurn);
+    for (releases, repeated) in [(&[][..], 1), (&[release("a", NotifyNext::No)], 0)] {
+        let mut rig = Rig::new();
+        rig.send(std::slice::from_ref(&in_turn)).await;
+        rig.send(releases).await;
+        rig.server.write_all(b"-NOPERM no permission\r\n").await.expect("an open connection");
+        let calls = rig.calls().await;
+        assert_eq!(calls.iter().filter(|call| call.starts_with("SET ")).count(), repeated, "{calls:?}");
+    }
 }
 
 /// Without `+mget`, each batch of renewals is refused, although each single one succeeds.

@@ -7,12 +7,13 @@ use crate::protocol::round::Round;
 use crate::protocol::wire::{Answer, KeyState, Value};
 
 /// Result of a round of [`Inspect`](crate::protocol::wire::Command::Inspect),
-/// [`JoinWaitList`](crate::protocol::wire::Command::JoinWaitList) or
+/// [`JoinWaitList`](crate::protocol::wire::Command::JoinWaitList),
+/// [`Enqueue`](crate::protocol::wire::Command::Enqueue) or
 /// [`Remove`](crate::protocol::wire::Command::Remove).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HolderStatus {
     Pending,
-    /// One client has its value on a majority, so it holds the lock.
+    /// One client has its value on a majority, so it holds the lock. Or the value is a reservation.
     Held {
         value: Value,
         /// The time until the lock is free on a majority of the nodes, if it is not extended. `None` if the
@@ -29,7 +30,7 @@ impl HolderStatus {
     /// Evaluates a round. The result is `Pending` while missing answers can still change it.
     pub fn of(round: &Round, quorum: Quorum) -> HolderStatus {
         let silent = round.count_missing_votes();
-        let seen: Vec<Option<&KeyState>> = round.eligible().filter_map(sighting).collect();
+        let seen: Vec<Option<&KeyState>> = round.eligible().filter_map(Answer::sighting).collect();
         let pending = quorum.nodes() - silent - seen.len();
         let (leader, votes) = most_frequent(&seen);
         if let Some(value) = leader.filter(|_| votes >= quorum.majority()) {
@@ -42,13 +43,6 @@ impl HolderStatus {
         } else {
             HolderStatus::Pending
         }
-    }
-}
-
-fn sighting(answer: &Answer) -> Option<Option<&KeyState>> {
-    match answer {
-        Answer::Seen(seen) | Answer::OnWaitList(seen) | Answer::Removed(seen) => Some(seen.as_ref()),
-        _ => None,
     }
 }
 

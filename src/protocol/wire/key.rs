@@ -4,8 +4,9 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::protocol::text::printable_bytes;
+use crate::protocol::text::quoted;
 
 /// Separates the namespace and the resource in the name of a wait list.
 const LIST_MARK: &[u8] = b"#wait:";
@@ -28,6 +29,9 @@ const DONE_MARK: &[u8] = b"#done:";
 /// Follows the namespace in the name of its [marker](crate::protocol::fencing::marker).
 const MARKER: &[u8] = b"#node";
 
+/// The same for its [witness](crate::protocol::witness).
+const WITNESS: &[u8] = b"#witness";
+
 /// Name of a Redis key. It can contain any bytes.
 #[derive(Clone)]
 pub struct Key(Arc<Name>);
@@ -39,14 +43,25 @@ struct Name {
     usage: Usage,
 }
 
-/// How a claim uses a lock key.
+/// How a client uses a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
     Exclusive,
+    /// By a client that is in its wait list, so that an attempt keeps the [order](crate::protocol::reservation).
+    InTurn,
     /// As one of its [readers](crate::protocol::readers).
     Shared,
     /// As a reader whose turn it is. It goes before writers that wait.
     Admitted,
+    /// As the record of a job, which can have been written within this time.
+    Record(Duration),
+    /// As the lock of another client, whose release must not be confused with a flush or an eviction.
+    Witnessed,
+    /// As the record of a job that has run. A server sets it even if it is out of memory.
+    ForcedRecord,
+    /// Nobody waits for a change of the key, so the server need not track it. It would remember the name
+    /// until the key changes, which a missing one may never do.
+    Untracked,
 }
 
 impl Key {
@@ -80,7 +95,33 @@ impl Key {
     }
 
     pub fn is_shared(&self) -> bool {
-        self.0.usage != Usage::Exclusive
+        matches!(self.0.usage, Usage::Shared | Usage::Admitted)
+    }
+
+    /// Returns whether a command that renews or follows this key asks the server to report its next change.
+    /// Each reader changes a shared key.
+    pub fn is_tracked(&self) -> bool {
+        self.0.usage == Usage::Exclusive
+    }
+
+    /// See [`Usage::Record`].
+    pub fn record_span(&self) -> Option<Duration> {
+        match self.0.usage {
+            Usage::Record(span) => Some(span),
+            _ => None,
+        }
+    }
+
+    pub fn is_witnessed(&self) -> bool {
+        self.0.usage == Usage::Witnessed
+    }
+
+    pub fn is_forced(&self) -> bool {
+        self.0.usage == Usage::ForcedRecord
+    }
+
+    pub fn is_in_turn(&self) -> bool {
+        self.0.usage == Usage::InTurn
     }
 
     pub fn is_admitted(&self) -> bool {
@@ -121,9 +162,19 @@ impl Key {
         Key::named([start, GATE, resource].concat().into(), self.0.namespace)
     }
 
+    /// Returns whether a lock with this name has the key of a [gate](Key::gate).
+    pub fn is_gate_name(resource: &[u8]) -> bool {
+        resource.strip_prefix(GATE).is_some_and(|lock| !lock.is_empty())
+    }
+
     /// Returns the name of the marker, in parts: `{namespace}#node`.
     pub fn marker(&self) -> [&[u8]; 2] {
         [self.namespace(), MARKER]
+    }
+
+    /// Returns the name of the witness, in parts: `{namespace}#witness`.
+    pub fn witness(&self) -> [&[u8]; 2] {
+        [self.namespace(), WITNESS]
     }
 
     /// Returns the key with a hash tag. The tag becomes a part of the namespace.
@@ -204,7 +255,7 @@ impl Hash for Key {
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", printable_bytes(&self.0.bytes))
+        f.write_str(&quoted(&self.0.bytes))
     }
 }
 

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::protocol::fencing::token::FencingToken;
-use crate::protocol::text::printable_bytes;
+use crate::protocol::text::quoted;
 
-/// Random value of one attempt: a version 4 UUID, or any 128 bits from 0.1.2 or a simulation.
+/// Random value of one attempt: a version 4 UUID, or any 128 bits in a simulation or a stored value.
 ///
 /// Each attempt needs a new one. Otherwise, a late roll-back of the first attempt would delete the key of the
 /// second.
@@ -82,7 +82,7 @@ impl Value {
 
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", printable_bytes(&self.0))
+        f.write_str(&quoted(&self.0))
     }
 }
 
@@ -145,7 +145,7 @@ impl Proclamation {
 
 impl fmt::Debug for Proclamation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", printable_bytes(&self.0))
+        f.write_str(&quoted(&self.0))
     }
 }
 

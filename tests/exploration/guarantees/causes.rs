@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use harness::UnlessHeld;
 use redlock_quorum::testing::{Process, Simulation};
 use redlock_quorum::{AcquireError, AnyLock};
 use tokio::time::sleep;
@@ -97,7 +98,7 @@ fn history(nodes: usize, kind: Kind, cause: Cause, seed: u64) {
         if let Some(ready_at) = ready_in.into_iter().flatten().min() {
             // The nodes need a few round trips to learn the last fencing token, and a process can be late.
             sleep(ready_at - process.elapsed() + ms(200)).await;
-            assert!(lock(&process, kind).try_acquire().await.expect("waiting helps").is_some());
+            assert!(lock(&process, kind).try_acquire().await.is_ok());
         }
     });
     simulation.run_to_end(secs(30));
@@ -108,7 +109,7 @@ async fn call(process: &Process, kind: Kind, cause: Cause) -> Option<Duration> {
     // Many calls begin together, or end together.
     sleep(ms(process.random(0..3) * 500 + process.random(0..2))).await;
     let result = match process.random(0..4) {
-        0 => lock(process, kind).try_acquire().await,
+        0 => lock(process, kind).try_acquire().await.unless_held(),
         length => lock(process, kind).acquire_timeout(secs(length)).acquire().await.map(Some),
     };
     let is_true = match (&result, cause) {

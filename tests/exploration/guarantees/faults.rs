@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{join, join3};
 use redlock_quorum::testing::{Exploration, FaultKind, Outages, Partition, Process, Simulation, with_stalls};
-use redlock_quorum::{AcquireError, Redlock, RestartProtection, RunError};
+use redlock_quorum::{AcquireError, Redlock, RunError};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::kinds::{Call, KINDS, Kind, Lock, is_closed};
@@ -40,20 +40,20 @@ const MAX_COMMANDS_PER_SECOND: u64 = 300;
 /// Guarantee: One run of a job
 #[test]
 fn default_faults_break_no_guarantee() {
-    explore(8, RestartProtection::Standard, Exploration::new);
+    explore(8, Exploration::new);
 }
 
 /// Guarantee: Restart protection
 #[test]
-fn heavy_faults_of_all_nodes_cause_only_documented_exceptions() {
-    explore(4, RestartProtection::Standard, restarts);
+fn heavy_flushes_and_evictions_of_all_nodes_give_one_holder() {
+    explore(4, |nodes| losses(nodes, &[[FaultKind::Flush; 8], [FaultKind::Evict; 8]].concat()));
 }
 
 /// Guarantee: Restart protection
 /// Guarantee: Detected data loss
 #[test]
-fn heavy_faults_of_all_nodes_give_strict_clients_one_holder() {
-    explore(4, RestartProtection::Strict, restarts);
+fn heavy_restarts_of_all_nodes_give_one_holder() {
+    explore(4, |nodes| losses(nodes, &[FaultKind::RestartEmpty; 17]));
 }
 
 /// Random faults rarely combine like this. One node lacks the keys, and another one loses them.
@@ -99,7 +99,7 @@ fn heavy_slow_quorum_breaks_no_guarantee() {
                 .run(|simulation| {
                     let run =
                         |simulation: &mut Simulation| simulation.run_with_slow_quorum(slowness, FAULTS_END);
-                    scenario(simulation, nodes, RestartProtection::Standard, OnceCell::new(), run);
+                    scenario(simulation, nodes, OnceCell::new(), run);
                 });
         }
     }
@@ -116,7 +116,7 @@ fn same_seed_repeats_the_history() {
                 .outages(Outages::Off)
                 .seeds(seeds.start..seeds.end.min(seeds.start + 20))
                 .try_run(|simulation| {
-                    scenario(simulation, 3, RestartProtection::Standard, kind.into(), run_faults);
+                    scenario(simulation, 3, kind.into(), run_faults);
                     timelines.borrow_mut().push(simulation.timeline());
                 });
             timelines.into_inner()
@@ -126,23 +126,18 @@ fn same_seed_repeats_the_history() {
     }
 }
 
-/// All nodes can fail together, and nearly half of the faults are restarts without data.
-fn restarts(nodes: usize) -> Exploration {
-    let kinds = [
-        &FaultKind::WITHIN_PROMISE[..],
-        &[FaultKind::Pause, FaultKind::Crash],
-        &[FaultKind::RestartEmpty; 17],
-    ];
+/// All nodes can fail together, and nearly half of the faults are these losses of data.
+fn losses(nodes: usize, losses: &[FaultKind]) -> Exploration {
+    let kinds = [&FaultKind::WITHIN_PROMISE[..], &[FaultKind::Pause, FaultKind::Crash], losses];
     Exploration::new(nodes).max_faulty_nodes(nodes).kinds(kinds.concat())
 }
 
-fn explore(quick: u64, protection: RestartProtection, faults: fn(usize) -> Exploration) {
+fn explore(quick: u64, faults: fn(usize) -> Exploration) {
     for nodes in NODES {
         // The same seeds would give each number of nodes the same kinds and faults.
         let (seeds, offset) = (seeds(quick), nodes as u64 * 1_000_000);
         let exploration = faults(nodes).outages(Outages::Off).seeds(seeds.start + offset..seeds.end + offset);
-        let coverage = exploration
-            .run(|simulation| scenario(simulation, nodes, protection, OnceCell::new(), run_faults));
+        let coverage = exploration.run(|simulation| scenario(simulation, nodes, OnceCell::new(), run_faults));
         println!("{nodes} nodes: {coverage:?}");
     }
 }
@@ -155,13 +150,7 @@ fn run_faults(simulation: &mut Simulation) {
 fn play(nodes: usize, faults: fn(&mut Simulation)) {
     for kind in KINDS {
         for seed in seeds(2) {
-            scenario(
-                &mut Simulation::new(nodes, seed),
-                nodes,
-                RestartProtection::Standard,
-                kind.into(),
-                faults,
-            );
+            scenario(&mut Simulation::new(nodes, seed), nodes, kind.into(), faults);
         }
     }
 }
@@ -170,20 +159,17 @@ fn play(nodes: usize, faults: fn(&mut Simulation)) {
 fn scenario(
     simulation: &mut Simulation,
     nodes: usize,
-    protection: RestartProtection,
     kind: OnceCell<Kind>,
     run: impl FnOnce(&mut Simulation),
 ) {
-    let ledger = Ledger::new(simulation.nodes().clone(), nodes, protection == RestartProtection::Strict);
+    let ledger = Ledger::new(simulation.nodes().clone());
     simulation.start(PROCESSES, async move |process| {
         let kind = *kind.get_or_init(|| KINDS[process.random(0..6) as usize]);
         process.note(format_args!("{kind:?}"));
         tokio::spawn(limit_commands(process.clone(), nodes as u64));
         loop {
-            let redlock =
-                process.builder().restart_protection(protection).connect().await.expect("valid settings");
-            let first_hold = &OnceCell::new();
-            let caller = Caller { process: &process, redlock: &redlock, ledger: &ledger, kind, first_hold };
+            let redlock = process.builder().connect().await.expect("valid settings");
+            let caller = Caller { process: &process, redlock: &redlock, ledger: &ledger, kind };
             if let ((), (), false) = join3(caller.compete(), caller.compete(), caller.may_shut_down()).await {
                 join(caller.finish(), caller.finish()).await;
                 return;
@@ -215,7 +201,6 @@ struct Caller<'a> {
     redlock: &'a Redlock,
     ledger: &'a Ledger,
     kind: Kind,
-    first_hold: &'a OnceCell<Duration>,
 }
 
 impl Caller<'_> {
@@ -255,7 +240,11 @@ impl Caller<'_> {
     async fn finish(&self) {
         sleep(RECOVERED.saturating_sub(self.process.elapsed())).await;
         let result = self.call(ms(10), None, Duration::MAX).await.expect("not cancelled");
-        result.expect("Failed nodes: the lock works after the faults");
+        match result {
+            Err(RunError::Acquire(AcquireError::RunUnknown { unknown_until: Some(_), .. }))
+                if self.ledger.has_evicted() => {}
+            result => _ = result.expect("Failed nodes: the lock works after the faults"),
+        }
         self.call(ms(10), Some(self.up_to(20)), self.up_to(20) - ms(1)).await;
     }
 
@@ -266,7 +255,7 @@ impl Caller<'_> {
         acquire_timeout: Option<Duration>,
         cancel_after: Duration,
     ) -> Option<Result<bool, RunError>> {
-        let Caller { process, redlock, ledger, kind, first_hold } = *self;
+        let Caller { process, redlock, ledger, kind } = *self;
         let call = Call {
             kind,
             variant: process.elapsed().as_secs() / 2 + process.random(0..3),
@@ -274,8 +263,7 @@ impl Caller<'_> {
         };
         let current = RefCell::new(None::<Rc<Hold>>);
         let work = async |lock: Lock| {
-            let first_hold = *first_hold.get_or_init(|| process.elapsed());
-            let hold = ledger.begin(process, first_hold, call, lock.clone());
+            let hold = ledger.begin(process, call, lock.clone());
             current.replace(Some(hold.clone()));
             let end = (process.elapsed() + length).min(FAULTS_END).max(process.elapsed() + ms(1));
             hold.begin_step(process.elapsed());
@@ -292,10 +280,10 @@ impl Caller<'_> {
             let may_pause = has_pauses && current.borrow().is_none() && !max.is_zero();
             (may_pause && self.one_in(3)).then(|| ms(process.random(1..4_000)).min(max))
         };
-        let has_new_nodes = ledger.is_strict || (kind == Kind::Fenced && ledger.is_empty());
+        let has_new_nodes = kind == Kind::Fenced && ledger.is_empty();
         let limit_wait = async {
             sleep(acquire_timeout.unwrap_or(secs(30))).await;
-            if acquire_timeout.is_none() && (ledger.restarted(Duration::ZERO, false) > 0 || has_new_nodes) {
+            if acquire_timeout.is_none() && (ledger.may_have_lost_data() || has_new_nodes) {
                 sleep(ms(10_102)).await;
             }
             // After a pause, the call gets its turn first.
@@ -315,7 +303,7 @@ impl Caller<'_> {
             (Some(Err(RunError::Acquire(error @ AcquireError::NotReady { ready_in, .. }))), _)
                 if kind != Kind::Fenced && *ready_in > ms(1) =>
             {
-                assert!(ledger.restarted(Duration::ZERO, false) > 0, "no node has restarted: {error}");
+                assert!(ledger.may_have_lost_data(), "no node may have lost data: {error}");
             }
             _ => {}
         }

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use harness::UnlessHeld;
 use redlock_quorum::{
     AcquireError, AnyLock, FencingToken, LeaderHandle, LockHandle, Once, OnceJob, Redlock, RunError,
 };
@@ -120,11 +121,11 @@ impl Call {
                 let job = redlock.once("x").slot(self.variant.to_string()).no_overlap();
                 return Ok(job.run(async |_| ()).await? == Once::Ran(()));
             }
-            Kind::Election => return Ok(redlock.election("x").try_campaign().await?.is_some()),
+            Kind::Election => return Ok(redlock.election("x").try_campaign().await.unless_held()?.is_some()),
             Kind::Reader => redlock.rwlock("x").read().into(),
             Kind::Writer => redlock.rwlock("x").write().into(),
         };
-        Ok(lock.try_acquire().await?.is_some())
+        Ok(lock.try_acquire().await.unless_held()?.is_some())
     }
 
     fn resources(self) -> [String; 2] {

@@ -1,26 +1,20 @@
 //! Checks each new hold against all earlier ones.
 //!
-//! These are the exceptions of docs/guarantees.md. Adding one is no fix.
-//!
-//! | exception | guarantee | checked instead |
-//! |---|---|---|
-//! | all nodes have just restarted, and a client that is not strict may not have known them before | One holder, Time to stop | a fenced store rejects the former holder |
-//! | a node has lost the record of a job | One run of a job | |
+//! It allows one exception of docs/jobs.md#jobs-that-run-twice: a job can run again if a node has lost its record
+//! in an empty restart or a flush. Adding another is no fix.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use redlock_quorum::testing::{FencedStore, MemoryNodes, Process};
+use redlock_quorum::testing::{MemoryNodes, Process};
 
 use super::kinds::{Call, Kind, Lock};
-use crate::{ms, secs};
+use crate::ms;
 
 pub(super) struct Ledger {
     nodes: MemoryNodes,
-    node_count: usize,
-    pub(super) is_strict: bool,
     holds: RefCell<Vec<Rc<Hold>>>,
     /// By slot: when the recorded run began.
     done: RefCell<BTreeMap<u64, Duration>>,
@@ -55,39 +49,22 @@ impl Hold {
 }
 
 impl Ledger {
-    pub(super) fn new(nodes: MemoryNodes, node_count: usize, is_strict: bool) -> Self {
-        Ledger { nodes, node_count, is_strict, holds: RefCell::default(), done: RefCell::default() }
+    pub(super) fn new(nodes: MemoryNodes) -> Self {
+        Ledger { nodes, holds: RefCell::default(), done: RefCell::default() }
     }
 
-    /// `first_hold` is when this client first had a lock. By then, it knew a quorum of the servers.
-    pub(super) fn begin(&self, process: &Process, first_hold: Duration, call: Call, lock: Lock) -> Rc<Hold> {
+    pub(super) fn begin(&self, process: &Process, call: Call, lock: Lock) -> Rc<Hold> {
         let (now, max, mut holds) = (process.elapsed(), call.kind.max_holders(), self.holds.borrow_mut());
-        let rivals: Vec<_> =
-            holds.iter().filter(|hold| hold.is_valid() || now < hold.promised_until.get()).collect();
-        if rivals.len() >= max {
-            let have_all_restarted = |since| self.restarted(since, false) == self.node_count;
-            // A node is young for max_ttl, and the rival's lock is valid for one ttl after the last restart. Any new client can
-            // reopen a fenced namespace for all others.
-            let may_look_new = !self.is_strict
-                && have_all_restarted(now.saturating_sub(secs(22)))
-                && (lock.token.is_some() || !have_all_restarted(first_hold));
-            let (mut valid, mut stopping) = (Vec::new(), Vec::new());
-            for rival in rivals {
-                if may_look_new {
-                    assert_fenced_off(&rival.lock, &lock);
-                } else {
-                    valid.extend(rival.is_valid().then_some(&rival.holder));
-                    stopping.push((&rival.holder, rival.promised_until.get()));
-                }
-            }
-            assert!(valid.len() < max, "One holder: {valid:?} have a valid lock, too");
-            assert!(stopping.len() < max, "Time to stop: promised to {stopping:?}");
-        }
+        let rivals = holds.iter().filter(|hold| hold.is_valid() || now < hold.promised_until.get());
+        let valid: Vec<_> = rivals.clone().filter(|hold| hold.is_valid()).map(|hold| &hold.holder).collect();
+        assert!(valid.len() < max, "One holder: {valid:?} have a valid lock, too");
+        let stopping: Vec<_> = rivals.map(|hold| (&hold.holder, hold.promised_until.get())).collect();
+        assert!(stopping.len() < max, "Time to stop: promised to {stopping:?}");
         if let Some(last) = holds.last().and_then(|last| last.lock.token) {
             assert!(lock.token > Some(last), "Increasing tokens: {:?} follows {last}", lock.token);
         }
         if let Some(began) = self.done.borrow().get(&call.variant) {
-            assert!(self.restarted(*began, true) > 0, "One run of a job: slot {} is done", call.variant);
+            assert!(self.was_emptied_since(*began), "One run of a job: slot {} is done", call.variant);
         }
         let holder = process.name().to_owned();
         let hold = Rc::new(Hold {
@@ -112,32 +89,23 @@ impl Ledger {
         }
     }
 
-    /// How many nodes have restarted since then.
-    pub(super) fn restarted(&self, since: Duration, only_empty: bool) -> usize {
-        let history = self.nodes.history();
-        let (mut stopped, mut restarted) = (BTreeSet::new(), BTreeSet::new());
-        for line in history.lines() {
-            let [time, "s", "node", node, verb, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-                continue;
-            };
-            if verb == "stops" {
-                stopped.insert(node);
-            } else if stopped.remove(node)
-                && (verb == "restarts" || !only_empty)
-                && ms(time.replace('.', "").parse().expect("a time")) >= since
-            {
-                restarted.insert(node);
-            }
-        }
-        restarted.len()
+    /// Whether a node has been stopped or flushed, or has evicted a key.
+    pub(super) fn may_have_lost_data(&self) -> bool {
+        self.has_fault(Duration::ZERO, &["stops", "is flushed", "evicts"])
     }
-}
 
-fn assert_fenced_off(former: &Lock, next: &Lock) {
-    let Some((former, next)) = former.token.zip(next.token) else { return };
-    tokio::spawn(async move {
-        let store = FencedStore::new(());
-        store.read(next).await.expect("the first token");
-        store.write(former, ()).await.expect_err("the store must reject the former holder");
-    });
+    pub(super) fn has_evicted(&self) -> bool {
+        self.has_fault(Duration::ZERO, &["evicts"])
+    }
+
+    fn was_emptied_since(&self, since: Duration) -> bool {
+        self.has_fault(since, &["restarts empty", "is flushed"])
+    }
+
+    fn has_fault(&self, since: Duration, faults: &[&str]) -> bool {
+        self.nodes.history().lines().filter_map(|line| line.split_once(" s  node ")).any(|(time, fault)| {
+            let time = ms(time.trim().replace('.', "").parse().expect("a time"));
+            time >= since && faults.iter().any(|wanted| fault.contains(wanted))
+        })
+    }
 }

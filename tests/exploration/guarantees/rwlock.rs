@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use redlock_quorum::testing::{Exploration, FaultKind, Outages, Process, Simulation};
-use redlock_quorum::{AnyLock, LockHandle, Redlock, RestartProtection};
+use redlock_quorum::{AnyLock, LockHandle, Redlock};
 use tokio::time::{sleep, timeout};
 
 use super::{NODES, seeds};
@@ -38,7 +38,7 @@ struct Holds(Rc<RefCell<Vec<(Side, LockHandle)>>>);
 impl Holds {
     fn begin(&self, side: Side, lock: LockHandle) {
         let mut holds = self.0.borrow_mut();
-        holds.retain(|(_, other)| other.is_valid());
+        holds.retain(|(_, other)| !other.remaining().is_zero());
         let is_shared = side == Side::Read && holds.iter().all(|(other, _)| *other == Side::Read);
         assert!(holds.is_empty() || is_shared, "Readers or one writer: {side:?} begins during {holds:?}");
         holds.push((side, lock));
@@ -54,11 +54,12 @@ const RECOVERED: Duration = secs(53);
 /// Guarantee: Complete roll-back
 /// Guarantee: Limited wait
 #[test]
-fn heavy_faults_give_strict_clients_readers_or_one_writer() {
+fn heavy_faults_give_readers_or_one_writer() {
     let kinds = [
         &FaultKind::WITHIN_PROMISE[..],
         &[FaultKind::Pause, FaultKind::Crash],
-        &[FaultKind::RestartEmpty; 5],
+        &[FaultKind::RestartEmpty; 3],
+        &[FaultKind::Flush, FaultKind::Evict],
     ];
     for nodes in NODES {
         let (seeds, offset) = (seeds(1), nodes as u64 * 1_000_000);
@@ -76,8 +77,7 @@ fn heavy_faults_give_strict_clients_readers_or_one_writer() {
 fn compete(simulation: &mut Simulation, nodes: usize) {
     let holds = Holds::default();
     simulation.start(["a", "b", "c"], async move |process| {
-        let builder = process.builder().restart_protection(RestartProtection::Strict);
-        let redlock = builder.connect().await.expect("valid settings");
+        let redlock = process.redlock();
         let caller = async |_| {
             while process.elapsed() < FAULTS_END {
                 let cancel_after =
@@ -113,7 +113,7 @@ async fn random_call(process: &Process, redlock: &Redlock, holds: &Holds) {
     let wait = up_to(process, 16_000);
     let lock = side.of(redlock).acquire_timeout(wait).ttl(secs(process.random(3..11)));
     let guard = match process.random(0..4) {
-        0 => lock.try_acquire().await.ok().flatten(),
+        0 => lock.try_acquire().await.ok(),
         _ => tokio::select! {
             biased;
             guard = lock.acquire() => guard.ok(),

@@ -26,12 +26,12 @@ fn heavy_slow_quorum_fails_no_call_and_loses_no_lock() {
     for (nodes, slowness) in [1, 3].into_iter().flat_map(|nodes| SLOWNESS.map(|slowness| (nodes, slowness))) {
         for (kind, seed) in KINDS.into_iter().flat_map(|kind| seeds(1).map(move |seed| (kind, seed))) {
             let mut simulation = Simulation::new(nodes, seed);
-            let ledger = Ledger::new(simulation.nodes().clone(), nodes, false);
+            let ledger = Ledger::new(simulation.nodes().clone());
             simulation.start(["a", "b"], async move |process| {
                 sleep(ms(process.random(0..1_000))).await;
                 let call = Call { kind, variant: u64::from(process.name() == "a"), timeout: None };
                 let work = async |lock: Lock| {
-                    let hold = ledger.begin(&process, process.elapsed(), call, lock);
+                    let hold = ledger.begin(&process, call, lock);
                     sleep(WORK).await;
                     hold.end();
                 };

@@ -129,7 +129,7 @@ impl History {
         }
         let nodes = self.simulation.nodes();
         for name in nodes.keys(node).iter().filter_map(|key| key.strip_prefix("redlock:")) {
-            nodes.evict(node, name);
+            nodes.lose_on(node, name);
         }
     }
 
@@ -274,7 +274,8 @@ fn waiter_is_quiet_until_the_lock_of_a_dead_holder_expires() {
         assert!(sent <= 30 * locks, "{sent} commands to each node in 10 s");
         assert_eq!(history.turns().len(), 1, "the lock is renewed");
         history.simulation.crash("holder");
-        history.wait_for("waiter", secs(10) + AT_ONCE);
+        let reservation = if history.fault == Fault::PausedWaiter { ms(300) } else { Duration::ZERO };
+        history.wait_for("waiter", secs(10) + reservation + AT_ONCE);
     });
 }
 
@@ -350,13 +351,13 @@ fn try_gives_up_soon_if_an_old_key_splits_the_votes() {
     let mut simulation = Simulation::new(2, 1);
     for name in ["x", "semaphore:x:1"] {
         simulation.nodes().hold(name, secs(5));
-        simulation.nodes().evict(1, name);
+        simulation.nodes().lose_on(1, name);
     }
     simulation.start(["a"], async |process| {
         let redlock = process.redlock();
-        assert!(redlock.mutex("x").try_acquire().await.expect("both nodes answer").is_none());
+        assert!(redlock.mutex("x").try_acquire().await.is_err_and(|error| error.is_held()));
         let mutex = process.commands_sent();
-        assert!(redlock.semaphore("x", 1).try_acquire().await.expect("both nodes answer").is_none());
+        assert!(redlock.semaphore("x", 1).try_acquire().await.is_err_and(|error| error.is_held()));
         let semaphore = process.commands_sent() - mutex;
         assert!(mutex <= 18 && semaphore <= 40, "{mutex} and {semaphore} commands");
     });

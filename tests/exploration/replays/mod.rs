@@ -1,7 +1,7 @@
-//! Users keep replay strings, so those of each released version must give the same faults.
+//! Users keep replay strings, so recorded ones must always give the same faults.
 //!
-//! Each text file was recorded with the version in its name. It has a paragraph for each string, with the
-//! faults and losses of its timeline. Their wording may change, but not their times, kinds or victims.
+//! Each text file has a paragraph for each string, with the faults and losses of its timeline. Their wording
+//! may change, but not their times, kinds or victims.
 
 use redlock_quorum::testing::Exploration;
 
@@ -17,7 +17,7 @@ fn helper_replays_a_service() {
 
 #[test]
 fn recorded_strings_give_the_same_faults() {
-    let files = [include_str!("0.1.7.txt"), include_str!("0.1.8.txt")];
+    let files = [include_str!("at_times.txt"), include_str!("at_targets.txt")];
     for paragraph in files.iter().flat_map(|file| file.split("\n\n")) {
         let (value, expected) = paragraph.split_once('\n').expect("a string and its faults");
         let timeline = replay("helper_replays_a_service", value);

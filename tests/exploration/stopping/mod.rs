@@ -147,12 +147,12 @@ async fn work_in_steps(process: Process, step: Duration, may_continue: fn(&LockH
 }
 
 #[test]
-fn is_lost_leaves_time_for_a_step_and_is_valid_does_not() {
+fn is_valid_leaves_time_for_a_step_and_remaining_does_not() {
     assert_passes(without_pauses, async |process| {
-        work_in_steps(process, ms(900), |lock| !lock.is_lost()).await;
+        work_in_steps(process, ms(900), LockHandle::is_valid).await;
     });
     assert_overlaps(without_pauses, async |process| {
-        work_in_steps(process, ms(900), LockHandle::is_valid).await;
+        work_in_steps(process, ms(900), |lock| !lock.remaining().is_zero()).await;
     });
 }
 

@@ -32,8 +32,11 @@ impl PausableClient {
         let handle = runtime.handle().clone();
         let (_life, end) = oneshot::channel::<()>();
         std::thread::spawn(move || runtime.block_on(end));
-        let redlock =
-            handle.spawn(builder.connect()).await.expect("no panic").expect("all nodes are reachable");
+        let redlock = handle
+            .spawn(builder.own_thread(false).connect())
+            .await
+            .expect("no panic")
+            .expect("all nodes are reachable");
         PausableClient { redlock, runtime: handle, pause: Mutex::default(), _life }
     }
 

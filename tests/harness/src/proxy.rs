@@ -264,6 +264,8 @@ async fn forward(mut client: TcpStream, road: Arc<SharedState>, connection: Arc<
     }
     let port = road.port.load(Ordering::Acquire);
     let Ok(mut server) = TcpStream::connect(("127.0.0.1", port)).await else { return };
+    // Otherwise, a reply above the size of the buffer would wait 40 ms for an acknowledgment.
+    let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let mut end = connection.end.subscribe();
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();

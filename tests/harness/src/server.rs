@@ -298,6 +298,11 @@ impl Server {
         self.type_in::<()>(&format!("SET {key} {value}")).await;
     }
 
+    /// Lets the default namespace look as if it had lost no key for years.
+    pub async fn write_old_witness(&self) {
+        self.ask::<()>(redis::cmd("SET").arg("redlock#witness").arg("0 0 old").arg("EX").arg(86_400)).await;
+    }
+
     pub async fn value(&self, key: &str) -> Option<String> {
         self.type_in(&format!("GET {key}")).await
     }

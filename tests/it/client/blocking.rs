@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, PROMPT, SHORT_TTL};
+use harness::{Cluster, PROMPT, SHORT_TTL, UnlessHeld};
 use redlock_quorum::blocking::{AnyLock, Guard, Redlock};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, Finished, LeaderChange, Once, Role, RunError, Skipped};
+use redlock_quorum::{AcquireError, Finished, LeaderChange, Once, Role, RunError, Skipped, Tried};
 use tokio::task::spawn_blocking;
 
 use crate::common::new_runtime;
@@ -43,9 +43,9 @@ async fn sleeping_thread_keeps_its_lock_and_a_drop_frees_it_at_once() {
         let (redlock, other) = (builder.clone().connect_blocking()?, builder.connect_blocking()?);
         let guard = redlock.mutex("job").ttl(SHORT_TTL).acquire()?;
         thread::sleep(SHORT_TTL * 5 / 4);
-        assert!(guard.is_valid() && other.mutex("job").try_acquire()?.is_none());
+        assert!(guard.is_valid() && other.mutex("job").try_acquire().is_err_and(|error| error.is_held()));
         drop(guard);
-        other.mutex("job").try_acquire()?.expect("the drop waits for the release").release()?;
+        other.mutex("job").try_acquire().expect("the drop waits for the release").release()?;
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
     };
     spawn_blocking(program).await.expect("no panic").expect("a lock");
@@ -57,9 +57,7 @@ async fn sleeping_thread_keeps_its_lock_and_a_drop_frees_it_at_once() {
 async fn blocking_call_on_a_runtime_thread_works() {
     let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("in-memory nodes");
     let token = redlock.fenced_mutex("job").acquire().expect("a lock").fencing_token();
-    assert!(
-        redlock.fenced_mutex("job").try_acquire().expect("a majority").expect("free").fencing_token() > token
-    );
+    assert!(redlock.fenced_mutex("job").try_acquire().expect("free").fencing_token() > token);
 }
 
 #[test]
@@ -69,14 +67,14 @@ fn run_reports_a_lock_that_was_lost_during_the_work() {
     let mutex = redlock.mutex("job");
     assert!(mutex.run(|guard| guard.is_valid()).expect("a lock"));
     let second = mutex.try_run(|_| mutex.try_run(|_| ()).expect("a majority"));
-    assert_eq!(second.expect("a majority").expect("free"), None);
+    assert_eq!(second.expect("a majority"), Tried::Ran(Tried::Held));
     let lost = mutex.run(|guard| {
         mutex.force_release().expect("a majority");
         while !guard.is_lost() {
             thread::yield_now();
         }
     });
-    assert!(matches!(lost, Err(RunError::Lost)), "{lost:?}");
+    assert!(matches!(lost, Err(RunError::Lost(_))), "{lost:?}");
 }
 
 #[test]
@@ -139,7 +137,7 @@ fn job_of_a_thread_returns_its_result_if_the_lock_was_lost() {
     {
         let outcome = redlock.once("pay").slot(slot).run(|lock| {
             redlock.mutex(format!("once:pay:{slot}")).force_release().expect("a majority");
-            while lock.is_valid() {
+            while !lock.remaining().is_zero() {
                 thread::yield_now();
             }
             result
@@ -154,9 +152,9 @@ fn thread_can_lock_several_resources() {
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let pair = redlock.mutex_all(["a", "b"]).acquire_timeout(PROMPT);
     let single = redlock.mutex("b");
-    let is_free = || single.try_acquire().expect("a majority").is_some();
+    let is_free = || single.try_acquire().unless_held().expect("a majority").is_some();
     assert!(!pair.run(|_| is_free()).expect("free") && is_free());
-    drop(pair.try_acquire().expect("a majority").expect("free"));
+    drop(pair.try_acquire().expect("free"));
     nodes.assert_nothing_left();
 }
 
@@ -179,7 +177,7 @@ fn threads_share_the_permits_of_a_semaphore() {
         }
     });
     let _guards = [semaphore.acquire(), semaphore.acquire()].map(|guard| guard.expect("free"));
-    assert!(semaphore.try_run(|_| ()).expect("a majority").is_none());
+    assert_eq!(semaphore.try_run(|_| ()).expect("a majority"), Tried::Held);
     assert!(semaphore.inspect().expect("a majority").iter().all(|permit| permit.by_majority()));
 }
 
@@ -205,10 +203,10 @@ fn thread_leads_proclaims_and_resigns() {
         matches!(observer.changed(PROMPT), Some(LeaderChange::Leader(leader)) if leader.candidate() == "ours")
     );
     assert_eq!(theirs.leader().expect("a majority").expect("elected").proclaimed(), "here");
-    assert_eq!(theirs.try_run(|_| ()).expect("a majority"), None);
+    assert_eq!(theirs.try_run(|_| ()).expect("a majority"), Tried::Held);
     drop(leadership);
     assert_eq!(ours.status().role(), Role::Idle);
-    theirs.try_campaign().expect("a majority").expect("the drop waits").resign().expect("the leader");
+    theirs.try_campaign().expect("the drop waits").resign().expect("the leader");
     assert_eq!(theirs.run_to_end(|leader| leader.is_leader()).expect("elected"), Finished::Held(true));
 }
 
@@ -311,7 +309,7 @@ fn thread_that_tries_to_lead_during_a_shutdown_keeps_its_keys() {
     let nodes = MemoryNodes::new(1);
     let redlock = nodes.builder().max_ttl(PROMPT).ttl(PROMPT).connect_blocking().expect("in-memory nodes");
     let led = redlock.election("a").try_run(|_| redlock.shutdown(Duration::ZERO));
-    assert!(matches!(led, Err(RunError::Lost)), "{led:?}");
+    assert!(matches!(led, Err(RunError::Lost(_))), "{led:?}");
     assert!(nodes.keys(0).contains(&"redlock:a".to_owned()), "{:?}", nodes.keys(0));
 }
 
@@ -338,7 +336,7 @@ fn job_of_a_thread_follows_its_settings() {
     let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("in-memory nodes");
     let job = |slot| redlock.once("pay").slot(slot).at_most_once().no_overlap().hold_at_most(LIMIT);
     let failed = job("1").run(|lock| {
-        assert!(lock.remaining() <= LIMIT);
+        assert!(lock.remaining() <= LIMIT + Duration::from_secs(1));
         assert_eq!(job("2").run(|_| ()).expect("a majority"), Once::Skipped(Skipped::Running));
         Err::<(), _>("declined")
     });

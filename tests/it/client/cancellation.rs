@@ -5,6 +5,7 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 
 use futures::poll;
+use harness::UnlessHeld;
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{Backoff, Guard, Mutex, Redlock};
 use tokio::time::sleep;
@@ -114,7 +115,7 @@ async fn dropped_acquire_leaves_no_keys() {
 async fn dropped_try_acquire_leaves_no_keys() {
     drop_after_every_number_of_polls("try_acquire", async |nodes, situation| {
         let mutex = situation.mutex(nodes);
-        Some(Box::pin(async move { mutex.try_acquire().await.map(drop) }) as _)
+        Some(Box::pin(async move { mutex.try_acquire().await.unless_held().map(drop) }) as _)
     })
     .await;
 }
@@ -203,7 +204,7 @@ async fn acquire_dropped_at_any_poll_leaves_no_keys() {
         drop(future);
         nodes.lose("a");
         nodes.assert_nothing_left();
-        assert!(redlock.mutex("a").try_acquire().await.expect("answered").is_some(), "after {polls} polls");
+        assert!(redlock.mutex("a").try_acquire().await.is_ok(), "after {polls} polls");
     }
 }
 
@@ -213,5 +214,5 @@ async fn try_behind_a_cancelled_call_gets_the_lock() {
     let (mut first, mut second) = (Box::pin(mutex.acquire()), pin!(mutex.try_acquire()));
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
     drop(first);
-    assert!(second.await.expect("answered").is_some());
+    assert!(second.await.is_ok());
 }

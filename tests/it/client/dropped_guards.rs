@@ -118,7 +118,7 @@ async fn guard_dropped_anywhere_is_released(backend: Backend) {
         }
         nodes.assert_nothing_left().await;
         promptly(handle.lost()).await;
-        assert!(!handle.is_valid(), "{place}");
+        assert!(handle.remaining().is_zero(), "{place}");
         drop(acquired(theirs.mutex("a")).await);
         nodes.assert_nothing_left().await;
     }
@@ -152,7 +152,8 @@ async fn guard_outlives_its_client_and_is_renewed() {
 #[tokio::test]
 async fn dropped_attempt_ignores_hold_at_least() {
     let cluster = Cluster::start(1).await;
-    let redlock = cluster.redlock().await;
+    // With its own thread, the client could win within the first poll.
+    let redlock = cluster.builder().own_thread(false).connect().await.expect("all nodes are reachable");
     let mutex = redlock.mutex("nightly").hold_at_least(LONG_TTL);
     let mut attempt = Box::pin(mutex.acquire());
     assert!(futures::poll!(&mut attempt).is_pending());

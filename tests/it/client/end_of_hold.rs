@@ -41,7 +41,7 @@ macro_rules! work {
 
 fn shown(result: Result<impl Debug, impl Into<RunError>>) -> String {
     match result.map_err(Into::into) {
-        Err(RunError::Lost) => "Err(Lost)".to_owned(),
+        Err(RunError::Lost(_)) => "Err(Lost)".to_owned(),
         Err(RunError::Acquire(AcquireError::Closed)) => "Err(Closed)".to_owned(),
         other => format!("{other:?}"),
     }

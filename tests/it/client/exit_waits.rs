@@ -160,6 +160,7 @@ fn exit_sends_quit_to_all_servers_before_it_waits() {
     runtime.block_on(async {
         let redlock = Redlock::builder()
             .nodes(proxies.iter().map(Proxy::address).collect::<Vec<_>>())
+            .own_thread(false)
             .connect()
             .await
             .expect("reachable");
@@ -173,7 +174,7 @@ fn exit_sends_quit_to_all_servers_before_it_waits() {
     for server in &cluster.servers {
         // Redis 6.2 does not count `QUIT`, but closes the connection that has sent the release.
         servers.block_on(harness::until("the server has closed the connection", async || {
-            server.keys().await.is_empty()
+            server.value("redlock:a").await.is_none()
                 && !server.type_in::<String>("CLIENT LIST").await.contains("cmd=eval")
         }));
     }

@@ -6,9 +6,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use futures::future::join_all;
-use harness::{LONG_TTL, SILENT, Server, promptly, renewed, until};
+use harness::{SILENT, Server, UnlessHeld, promptly, renewed, until};
 use redlock_quorum::{
-    LeaderChange, LockHandle, NodeConfig, Nodes, Redlock, RedlockBuilder, ReleaseError, Renewal,
+    LeaderChange, LockHandle, NodeConfig, Nodes, Redlock, RedlockBuilder, ReleaseError, Renewal, Tried,
 };
 
 use crate::common::only_test;
@@ -62,7 +62,7 @@ async fn run_takes_closures_async_closures_and_functions() {
         let four = mutex.try_run(async |lock| lock.is_valid()).await?;
         Ok::<_, redlock_quorum::RunError>((one, two, three, four))
     });
-    assert_eq!(task.await.expect("no panic").expect("acquired"), (1, 2, 8, Some(true)));
+    assert_eq!(task.await.expect("no panic").expect("acquired"), (1, 2, 8, Tried::Ran(true)));
 }
 
 const SERVER: &str = "REDLOCK_TEST_FIRST_CONTACT";
@@ -198,19 +198,18 @@ async fn login_errors_say_what_to_do() {
     connects(NodeConfig::new(address).password("p@ss,word")).await;
 }
 
-/// A restarted server would grant a lock only after `max_ttl`, which is longer than the time limit here.
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn new_server_grants_a_lock_long_before_max_ttl() -> Result<(), Box<dyn Error>> {
+async fn each_first_try_works_on_new_servers() -> Result<(), Box<dyn Error>> {
     for nodes in [1, 3] {
         let servers = join_all((0..nodes).map(|_| Server::start())).await;
-        let builder = over(servers.iter().map(Server::address)).max_ttl(LONG_TTL);
+        let builder = over(servers.iter().map(Server::address));
         let used = async {
             let redlock = builder.connect().await?;
-            let guard = redlock.mutex("job").try_acquire().await?;
+            let guard = redlock.mutex("job").try_acquire().await.unless_held()?;
             assert!(guard.is_some_and(|guard| guard.is_valid()));
-            assert!(redlock.fenced_mutex("job").acquire().await?.is_valid());
-            assert!(redlock.election("job").campaign().await?.is_leader());
+            assert!(redlock.fenced_mutex("fenced").try_acquire().await?.is_valid());
+            assert!(redlock.election("leader").try_campaign().await?.is_leader());
             Ok::<_, Box<dyn Error>>(())
         };
         promptly(used).await?;

@@ -103,15 +103,16 @@ fn pem_in_place_of_a_path_is_refused_and_not_shown() {
         for pasted in [
             &key,
             &format!("Bag Attributes\n{key}"),
-            // In Base64, with 0, 1 and 2 bytes before the first line of the key.
+            // In Base64, as in a Kubernetes Secret, and without its first line.
             "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCnNlY3JldAo=",
-            "Ci0tLS0tQkVHSU4gUFJJVkFURSBLRVktLS0tLQpzZWNyZXQK",
-            "IwotLS0tLUJFR0lOIFBSSVZBVEUgS0VZLS0tLS0Kc2VjcmV0Cg==",
+            "MIGHAgEAMBMG",
         ] {
-            assert_eq!(error_for(pasted), format!("{setting} must be the path of a file, not its contents"));
+            let error = error_for(pasted);
+            assert!(error.starts_with(&format!("{setting} *** cannot be read: ")), "{error}");
         }
-        let error = error_for("missing.pem");
-        assert!(error.starts_with(&format!("{setting} \"missing.pem\": ")), "{error}");
+        let folder = directory.path().display();
+        let error = error_for(&format!("{folder}/missing.pem"));
+        assert!(error.starts_with(&format!("{setting} {folder}/*** cannot be read: ")), "{error}");
     }
 }
 
@@ -128,6 +129,62 @@ fn settings_file_above_the_limit_is_refused() {
         let expected = if is_refused { "at most 1048576 bytes" } else { "at least 1 node" };
         assert!(output.status.code() == Some(125) && error.contains(expected), "{error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_above_the_limit_is_refused_by_each_kind() {
+    let redlock = MemoryNodes::new(1).redlock();
+    for (bytes, is_refused) in [(256, false), (257, true)] {
+        let group = "x".repeat(bytes);
+        for error in [
+            redlock.mutex_all(["a", "b"]).group(&group).acquire().await.err().map(|error| error.to_string()),
+            redlock.semaphore("c", 2).group(&group).acquire().await.err().map(|error| error.to_string()),
+            redlock.rwlock("d").write().group(&group).acquire().await.err().map(|error| error.to_string()),
+            redlock.election("e").group(&group).campaign().await.err().map(|error| error.to_string()),
+            redlock.once("f").slot("1").group(&group).inspect().await.err().map(|error| error.to_string()),
+        ] {
+            assert_eq!(error.is_some_and(|error| error.starts_with("group is")), is_refused);
+        }
+    }
+}
+
+#[cfg(feature = "serde")]
+#[test]
+fn error_about_long_input_is_short() {
+    let long = "x".repeat(100 * KIB);
+    for settings in [
+        serde_json::json!({ &long: 1 }),
+        serde_json::json!({ "ttl": long }),
+        serde_json::json!({ "nodes": [{ "address": "a", &long: 1 }] }),
+        serde_json::json!({ "nodes": [{ "address": "a", "ca_certificate": long }] }),
+    ] {
+        let error = serde_json::from_value::<redlock_quorum::RedlockBuilder>(settings).expect_err("invalid");
+        assert!(error.to_string().len() < KIB, "{:.200}", error.to_string());
+    }
+}
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn pipe_is_read_only_if_it_gets_a_writer() {
+    const NO_WRITER: &str = "pipe cannot be read: it is a pipe, and nothing has written to it";
+    const IS_READ: &str = "ttl is \"x\"";
+    let lines = [
+        (r#""$0" --config pipe status"#, NO_WRITER),
+        (r#""$0" --config <(echo 'nodes = [{ address = "a", ca_certificate = "pipe" }]') status"#, NO_WRITER),
+        (r#""$0" --config <(echo 'ttl = "x"') status"#, IS_READ),
+        (r#""$0" --config <(printf 'ttl = '; sleep 2.5; echo '"x"') status"#, IS_READ),
+        (r#""$0" --config <(sleep 2.5; echo 'ttl = "x"') status"#, IS_READ),
+        (r#"echo 'ttl = "x"' >pipe & "$0" --config pipe status"#, IS_READ),
+    ];
+    futures::future::join_all(lines.map(async |(line, expected)| {
+        let directory = Directory::new();
+        let mut shell = tokio::process::Command::new("bash");
+        shell.args(["-c", &format!("mkfifo pipe; {line}"), env!("CARGO_BIN_EXE_redlock")]);
+        let output = promptly(shell.current_dir(directory.path()).output()).await.expect("started");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(125) && error.contains(expected), "{line}: {error}");
+    }))
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,6 +205,7 @@ async fn invalid_input_is_rejected_with_field_value_and_limit() {
             "backoff is 0ns, but must be above zero",
         ),
         (mutex().metadata("x".repeat(600)), "metadata is"),
+        (mutex().group("x".repeat(257)), "group is \"257 bytes\", but must be at most 256 bytes"),
         (redlock.namespace("a#b").mutex("a"), "namespace is \"a#b\", but must be without any of"),
     ] {
         let error = mutex.acquire().await.expect_err("refused");
@@ -158,16 +216,24 @@ async fn invalid_input_is_rejected_with_field_value_and_limit() {
         (Redlock::builder(), "nodes is \"\", but must be at least 1 node"),
         (
             Redlock::builder().nodes(["a", "b", "A:6379"]),
-            "node 3 of 3: nodes is \"A:6379\", but must be listed only once",
+            "node 3 of 3: nodes is \"***\", but must be listed only once",
         ),
-        (
-            Redlock::builder().nodes(["redis://u:secret@a:b"]),
-            "nodes is \"redis://u:***@a:***\", but must be host",
-        ),
+        (Redlock::builder().nodes(["redis://u:secret@a:b"]), "nodes is \"redis://***\", but must be host"),
         (
             Redlock::builder().nodes(["a"]).namespace("a:b"),
             "namespace is \"a:b\", but must be without any of",
         ),
+        (
+            Redlock::builder().nodes((1..=65).map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>()),
+            "nodes is \"65 addresses\", but must be at most 64 addresses",
+        ),
+        (Redlock::builder().nodes("a".repeat(254)), "nodes is \"***\", but must be host"),
+        (Redlock::builder().nodes(["a"]).max_ttl(Duration::ZERO), "max_ttl is 0ns, but must be at least 1ms"),
+        (
+            Redlock::builder().nodes(["a"]).max_ttl(Duration::ZERO).renewal(Renewal::Never),
+            "max_ttl is 0ns, but must be at least 1ms",
+        ),
+        (Redlock::builder().nodes(["a"]).max_ttl(ms(1)), "max_ttl is 1ms, but must be longer than drift"),
         (Redlock::builder().nodes(["a"]).holder("a:b"), "holder is \"a:b\", but must be without ':'"),
         (
             Redlock::builder().nodes(["a"]).ttl(ms(1)).max_ttl(ms(1)),

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
 
 use futures::FutureExt;
-use harness::{LONG_TTL, promptly};
+use harness::{LONG_TTL, SHORT_TTL, promptly};
 use redlock_quorum::{
     AcquireError, ConnectError, LeaderChange, Once, Redlock, RedlockBuilder, Severity, Skipped,
 };
@@ -26,8 +27,8 @@ async fn each_kind_excludes_other_clients_at_the_first_try() {
         (client("kinds"), builder("kinds").max_ttl(2 * LONG_TTL).connect().await.expect("valid"));
     macro_rules! excludes {
         ($ours:expr, $theirs:expr) => {
-            let guard = $ours.try_acquire().await.expect("no wait at the start").expect("free");
-            assert!($theirs.try_acquire().await.expect("an answer").is_none(), stringify!($theirs));
+            let guard = $ours.try_acquire().await.expect("free");
+            assert!($theirs.try_acquire().await.is_err_and(|error| error.is_held()), stringify!($theirs));
             drop(guard);
             promptly($theirs.acquire()).await.expect("released").release().await.expect("held");
         };
@@ -84,7 +85,8 @@ fn clients_of_several_threads_and_runtimes_take_turns_with_increasing_tokens() {
 /// Waiters also poll, but only when real time passes, and this test gives them none.
 #[tokio::test]
 async fn release_notifies_the_next_client_that_still_waits() {
-    let (holder, impatient, patient) = (client("notify"), client("notify"), client("notify"));
+    let [holder, impatient, patient] =
+        [(); 3].map(|()| builder("notify").own_thread(false).connect_lazy().expect("valid settings"));
     let guard = holder.mutex("a").acquire().await.expect("free");
     let gives_up = tokio::spawn(async move { impatient.mutex("a").acquire().await });
     run_other_tasks().await;
@@ -106,7 +108,7 @@ async fn run_other_tasks() {
 async fn observer_and_leader_learn_of_changes_without_polling() {
     let election = || client("election").election("scheduler").lease(LONG_TTL).poll_interval(LONG_TTL);
     let mut observer = election().observe().expect("valid");
-    let leadership = election().try_campaign().await.expect("no wait at the start").expect("elected");
+    let leadership = election().try_campaign().await.expect("elected");
     assert!(matches!(promptly(observer.changed()).await, LeaderChange::Leader(_)));
     leadership.proclaim("ready").await.expect("still the leader");
     let change = promptly(observer.changed()).await;
@@ -122,7 +124,7 @@ async fn loop_of_tries_lets_the_holder_run() {
     let guard = client("yield").mutex("a").acquire().await.expect("free");
     tokio::spawn(guard.release());
     let (mutex, mut tries) = (client("yield").mutex("a"), 0);
-    while mutex.try_acquire().await.expect("an answer").is_none() {
+    while mutex.try_acquire().await.is_err_and(|error| error.is_held()) {
         tries += 1;
         assert!(tries < 1_000, "the holder does not run");
     }
@@ -133,13 +135,35 @@ async fn paused_time_of_a_runtime_ends_no_lock() {
     let guard = client("paused").mutex("a").acquire().await.expect("free");
     tokio::time::advance(10 * LONG_TTL).await;
     assert!(guard.is_valid());
-    assert!(client("paused").mutex("a").try_acquire().await.expect("an answer").is_none());
+    assert!(client("paused").mutex("a").try_acquire().await.is_err_and(|error| error.is_held()));
+}
+
+/// A hand-over passes through the threads of both clients.
+#[tokio::test(start_paused = true)]
+async fn paused_clock_stands_still_while_a_call_waits_for_the_thread() {
+    let (one, other, start) = (client("still"), client("still"), tokio::time::Instant::now());
+    for name in (0..200).map(|number| number.to_string()) {
+        let guard = promptly(one.mutex(&name).acquire()).await.expect("free");
+        let waiter = tokio::spawn(promptly(other.fenced_mutex(&name).run(async |_, _| ())));
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        drop(guard);
+        waiter.await.expect("no timeout").expect("released");
+    }
+    assert_eq!(start.elapsed(), Duration::from_millis(200));
+}
+
+#[test]
+fn client_outlives_its_first_runtime_and_a_blocked_one() {
+    let redlock =
+        new_runtime().block_on(builder("outlives").ttl(SHORT_TTL).connect()).expect("valid settings");
+    let work = redlock.mutex("a").run(async |_| std::thread::sleep(SHORT_TTL * 5 / 4));
+    new_runtime().block_on(work).expect("the lock was renewed");
 }
 
 #[test]
 fn client_whose_runtime_has_ended_releases_but_acquires_nothing() {
     let (redlock, guard) = new_runtime().block_on(async {
-        let redlock = client("ended");
+        let redlock = builder("ended").own_thread(false).connect_lazy().expect("valid settings");
         (redlock.clone(), redlock.mutex("a").acquire().await.expect("free"))
     });
     drop(guard);
@@ -147,7 +171,7 @@ fn client_whose_runtime_has_ended_releases_but_acquires_nothing() {
         let refused = promptly(redlock.mutex("a").acquire()).await.expect_err("it could not renew the lock");
         assert!(matches!(refused, AcquireError::Refused(_)), "{refused:#}");
         assert!(refused.to_string().contains("runtime of this client has ended"), "{refused:#}");
-        assert!(client("ended").mutex("a").try_acquire().await.expect("an answer").is_some());
+        assert!(client("ended").mutex("a").try_acquire().await.is_ok());
     });
 }
 

@@ -1,5 +1,8 @@
 //! What all kinds of locks share: settings, verbs, cancellation, runtimes and monitoring.
 
+#[cfg(all(feature = "blocking", feature = "simulation"))]
+mod auto_traits;
+mod blocked_logger;
 #[cfg(feature = "blocking")]
 mod blocking;
 mod cancellation;
@@ -29,3 +32,4 @@ mod spawning;
 mod stopped_work;
 mod unpolled_calls;
 mod verbs;
+mod without_thread;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use harness::Cluster;
+use harness::UnlessHeld;
 use metrics_util::MetricKind;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use redlock_quorum::testing::MemoryNodes;
@@ -33,6 +34,20 @@ fn recorded(recorder: &DebuggingRecorder) -> BTreeMap<String, Vec<f64>> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn missed_periods_are_counted_from_zero() {
+    const PERIOD: Duration = Duration::from_secs(60);
+    let recorder = DebuggingRecorder::new();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    for (group, result) in [("works", Ok(())), ("fails", Err(()))] {
+        let job = MemoryNodes::new(1).redlock().once("a").every(PERIOD).group(group);
+        timeout(PERIOD * 3, job.run_on_schedule(async |_, _| result)).await.expect_err("it does not end");
+    }
+    let recorded = recorded(&recorder);
+    let missed = |group| recorded[&format!("redlock_missed_periods_total {group}")][0];
+    assert_eq!(["works", "fails"].map(missed), [0.0, 3.0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_are_counted_by_group_and_outcome() {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
@@ -43,12 +58,12 @@ async fn calls_are_counted_by_group_and_outcome() {
     let invoices = |id: u32| redlock.mutex(format!("invoices/{id}")).group("invoices").acquire_timeout(wait);
     let _guard = other.mutex("invoices/1").acquire().await.expect("free");
     assert!(invoices(1).acquire().await.is_err());
-    assert!(invoices(1).try_acquire().await.expect("a majority").is_none());
+    assert!(invoices(1).try_acquire().await.is_err_and(|error| error.is_held()));
     assert!(timeout(wait / 2, invoices(1).acquire()).await.is_err());
     drop(invoices(2).acquire().await.expect("free"));
     nodes.stop(0);
     nodes.stop(1);
-    assert!(invoices(3).try_acquire().await.is_err());
+    assert!(invoices(3).try_acquire().await.unless_held().is_err());
 
     let recorded = recorded(&recorder);
     for (metric, value) in [
@@ -196,8 +211,8 @@ async fn helper_records_spans() {
     let mutex = nodes.redlock().mutex("invoices/42").group("invoices");
     let guard = mutex.acquire().await.expect("free");
     let acquired = [
-        r#"redlock.acquire key="redlock:invoices/42" group=invoices"#,
-        r#"redlock.hold key="redlock:invoices/42" group=invoices"#,
+        r#"redlock.acquire key="redlock:invoices/42" group="invoices""#,
+        r#"redlock.hold key="redlock:invoices/42" group="invoices""#,
         r#"1: outcome="acquired""#,
         "1: closed",
     ];
@@ -213,6 +228,10 @@ async fn helper_records_spans() {
     assert_eq!(take(), [r#"2: loss="keys_gone""#, "2: closed"]);
     drop(guard);
     assert_eq!(take(), [""; 0]);
+
+    // Neither a name nor a group can end its field or its line.
+    let _guard = nodes.redlock().mutex(r#"a" user="b"#).group("c\nd").acquire().await.expect("free");
+    assert_eq!(take()[0], r#"redlock.acquire key="redlock:a\" user=\"b" group="c\nd""#);
 }
 
 #[tokio::test]
@@ -234,7 +253,11 @@ async fn table_of_metrics() -> String {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let cluster = Cluster::start(1).await;
-    drop(cluster.redlock().await.mutex("a").acquire().await.expect("free"));
+    // The recorder belongs to this thread.
+    let redlock = cluster.builder().own_thread(false).connect().await.expect("reachable");
+    drop(redlock.mutex("a").acquire().await.expect("free"));
+    let schedule = redlock.once("a").every(Duration::from_secs(60)).run_on_schedule(async |_, _| ());
+    timeout(Duration::ZERO, schedule).await.expect_err("it does not end");
 
     let mut rows = BTreeMap::new();
     for (metric, unit, description, _) in recorder.snapshotter().snapshot().into_vec() {

@@ -33,7 +33,7 @@ async fn stall_while_waiting(waiter: fn(&Redlock) -> AnyLock, holder: fn(&Redloc
     let take_all = |redlock| try_join_all((0..count).map(move |_| holder(redlock).wait_forever().acquire()));
     let guards = promptly(take_all(&first)).await.expect("free");
 
-    let builder = cluster.builder().own_thread(true);
+    let builder = cluster.builder();
     let ((stall, must_stall), (stalls, has_stalled)) = (oneshot::channel(), oneshot::channel());
     let (resume, must_resume) = mpsc::channel::<()>();
     let stalled = spawn_blocking(move || {
@@ -74,7 +74,7 @@ const ADDRESS: &str = "ADDRESS_OF_THE_FROZEN_SERVER";
 #[test]
 #[ignore = "a child process of another test"]
 fn helper_process_times_out_and_exits() {
-    let builder = over([std::env::var(ADDRESS).expect("started by another test")]).own_thread(true);
+    let builder = over([std::env::var(ADDRESS).expect("started by another test")]);
     let result = new_runtime().block_on(async {
         let redlock = builder.connect().await.expect("reachable");
         println!("\nconnected");

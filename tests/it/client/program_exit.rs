@@ -10,10 +10,13 @@ use redlock_quorum::{Guard, Redlock, RedlockBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::common::acquired;
+use crate::common::{acquired, connected};
 
 /// The releases of so many locks do not fit into the buffer of a Unix socket.
 const MANY: usize = 1_000;
+
+/// Without its own thread, a client stops with the runtime, and sends its last releases without one.
+const OWN_THREAD: [bool; 2] = [true, false];
 
 async fn tcp() -> (Cluster, RedlockBuilder) {
     let cluster = Cluster::start(1).await;
@@ -87,10 +90,11 @@ fn assert_each_exit_releases(start: impl Future<Output = (Cluster, RedlockBuilde
         ("run_blocking", run_blocking),
     ];
     for mut flavor in [Builder::new_current_thread(), Builder::new_multi_thread()] {
-        for (name, exit) in exits {
+        for ((name, exit), own_thread) in exits.iter().flat_map(|exit| OWN_THREAD.map(|own| (exit, own))) {
             let runtime = flavor.enable_all().build().expect("a runtime");
-            println!("{:?}: {name}", runtime.handle().runtime_flavor());
-            let redlock = runtime.block_on(builder.clone().connect()).expect("reachable");
+            println!("{:?}: {name}, own thread: {own_thread}", runtime.handle().runtime_flavor());
+            let redlock =
+                runtime.block_on(builder.clone().own_thread(own_thread).connect()).expect("reachable");
             exit(runtime, &redlock);
             // A client in a `static` is never dropped, so the releases must not depend on that.
             servers.block_on(cluster.assert_nothing_left());
@@ -116,29 +120,34 @@ fn guard_dropped_after_its_runtime_is_released_over_tls() {
 
 #[test]
 fn guards_of_a_stalled_server_do_not_block_the_exit() {
-    let runtime = Runtime::new().expect("a runtime");
-    let (mut cluster, builder) = runtime.block_on(unix_socket());
-    let redlock = runtime.block_on(builder.connect()).expect("reachable");
-    let guards = acquire(&runtime, &redlock, MANY);
-    cluster.servers[0].pause();
-    let start = Instant::now();
-    drop((runtime, guards, redlock));
-    assert!(start.elapsed() < PROMPT, "{:?}", start.elapsed());
+    for own_thread in OWN_THREAD {
+        let runtime = Runtime::new().expect("a runtime");
+        let (mut cluster, builder) = runtime.block_on(unix_socket());
+        let redlock = runtime.block_on(builder.own_thread(own_thread).connect()).expect("reachable");
+        let guards = acquire(&runtime, &redlock, MANY);
+        cluster.servers[0].pause();
+        let start = Instant::now();
+        drop((runtime, guards, redlock));
+        assert!(start.elapsed() < PROMPT, "{:?}", start.elapsed());
+    }
 }
 
 /// If the socket were closed during the stall, the first replies would reset it, and the server would drop the other releases.
 fn assert_exit_outlasts_a_stall(start: impl Future<Output = (Cluster, RedlockBuilder)>) {
     const STALL: Duration = Duration::from_millis(600);
-    let [servers, runtime] = [(); 2].map(|()| Runtime::new().expect("a runtime"));
+    let servers = Runtime::new().expect("a runtime");
     let (mut cluster, builder) = servers.block_on(start);
-    let redlock = runtime.block_on(builder.connect()).expect("reachable");
-    let guards = acquire(&runtime, &redlock, 100);
-    cluster.servers[0].pause();
-    let exit = std::thread::spawn(move || drop((runtime, guards, redlock)));
-    std::thread::sleep(STALL);
-    cluster.servers[0].cont();
-    exit.join().expect("no panic");
-    servers.block_on(cluster.assert_nothing_left());
+    for own_thread in OWN_THREAD {
+        let runtime = Runtime::new().expect("a runtime");
+        let redlock = runtime.block_on(builder.clone().own_thread(own_thread).connect()).expect("reachable");
+        let guards = acquire(&runtime, &redlock, 100);
+        cluster.servers[0].pause();
+        let exit = std::thread::spawn(move || drop((runtime, guards, redlock)));
+        std::thread::sleep(STALL);
+        cluster.servers[0].cont();
+        exit.join().expect("no panic");
+        servers.block_on(cluster.assert_nothing_left());
+    }
 }
 
 #[test]
@@ -156,9 +165,10 @@ fn guards_are_released_if_a_tls_server_stalls_briefly_at_the_exit() {
 fn guards_are_released_if_the_server_is_paused_at_the_exit() {
     let servers = Runtime::new().expect("a runtime");
     let (cluster, builder) = servers.block_on(tcp());
-    for mode in ["WRITE", "ALL"] {
+    for (mode, own_thread) in ["WRITE", "ALL"].into_iter().flat_map(|mode| OWN_THREAD.map(|own| (mode, own)))
+    {
         let runtime = Runtime::new().expect("a runtime");
-        let redlock = runtime.block_on(builder.clone().connect()).expect("reachable");
+        let redlock = runtime.block_on(builder.clone().own_thread(own_thread).connect()).expect("reachable");
         let guards = acquire(&runtime, &redlock, 10);
         servers.block_on(cluster.servers[0].type_in::<()>(&format!("CLIENT PAUSE 500 {mode}")));
         drop((runtime, guards, redlock));
@@ -213,7 +223,7 @@ fn last_releases_are_short_and_need_no_loaded_script() {
     let [servers, runtime] = [(); 2].map(|()| Runtime::new().expect("a runtime"));
     let cluster = servers.block_on(Cluster::start(1));
     let proxy = servers.block_on(Proxy::before(cluster.servers[0].port()));
-    let redlock = runtime.block_on(over([proxy.address()]).connect()).expect("reachable");
+    let redlock = runtime.block_on(over([proxy.address()]).own_thread(false).connect()).expect("reachable");
     let readers = (0..15).map(|number| redlock.rwlock(format!("page {number}")));
     let readers = try_join_all(readers.map(async |lock| lock.read().acquire().await));
     let guards = (runtime.block_on(promptly(readers)).expect("free"), acquire(&runtime, &redlock, 15));
@@ -234,7 +244,7 @@ fn releases_in_flight_at_the_exit_need_no_loaded_script() {
     // One release, and a batch.
     for count in [1, 10] {
         let runtime = crate::common::new_runtime();
-        let redlock = runtime.block_on(cluster.redlock());
+        let redlock = runtime.block_on(connected(cluster.builder().own_thread(false)));
         let guards = acquire(&runtime, &redlock, count);
         runtime.block_on(async {
             server.type_in::<()>("SCRIPT FLUSH").await;
@@ -266,7 +276,7 @@ fn guard_dropped_with_its_runtime_is_released() {
                 for server in &cluster.servers {
                     server.type_in::<()>(&format!("ACL SETUSER locks {right}")).await;
                 }
-                let redlock = cluster.redlock().await;
+                let redlock = connected(cluster.builder().own_thread(round % 8 < 4)).await;
                 let guard = acquired(redlock.mutex("job")).await;
                 if in_a_task {
                     let (started, has_started) = tokio::sync::oneshot::channel();
@@ -291,10 +301,10 @@ fn many_guards_dropped_with_their_runtime_are_released() {
     let servers = tokio::runtime::Runtime::new().expect("a runtime");
     let cluster = servers.block_on(Cluster::start(1));
     for mut runtime in [Builder::new_current_thread(), Builder::new_multi_thread()] {
-        for _ in 0..5 {
+        for own_thread in OWN_THREAD.repeat(3) {
             let runtime = runtime.enable_all().build().expect("a runtime");
             runtime.block_on(async {
-                let redlock = cluster.redlock().await;
+                let redlock = connected(cluster.builder().own_thread(own_thread)).await;
                 for number in 0..300 {
                     let guard = acquired(redlock.mutex(number.to_string())).await;
                     tokio::spawn(async move {

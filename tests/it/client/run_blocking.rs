@@ -49,7 +49,7 @@ fn queued_work_does_not_start_after_a_loss_or_a_drop() {
         drop(dropped);
         theirs.shutdown(Duration::ZERO).await;
         drop(busy);
-        assert!(matches!(promptly(lost).await, Err(RunError::Lost)));
+        assert!(matches!(promptly(lost).await, Err(RunError::Lost(_))));
         until("the release", async || !nodes.keys(0).contains(&"redlock:dropped".to_owned())).await;
         assert_eq!(started.try_recv().ok(), None);
     });

@@ -18,7 +18,7 @@ async fn work_runs_to_its_end_although_the_lock_is_lost() {
         sleep(TTL).await;
         42
     };
-    assert!(matches!(mutex.run(charge).await, Err(RunError::Lost)), "the number of the payment is gone");
+    assert!(matches!(mutex.run(charge).await, Err(RunError::Lost(_))), "the number of the payment is gone");
     assert_eq!(mutex.run_to_end(charge).await.expect("free"), Finished::Lost(42));
     assert_eq!(mutex.run_to_end(async |_| 42).await.expect("free"), Finished::Held(42));
 
@@ -54,7 +54,7 @@ async fn run_whose_release_shows_a_loss_fails() {
         redlock.mutex_all(["a", "b"]).run(|_| lose("b")).await,
         redlock.semaphore("a", 1).run(|_| lose("semaphore:a:1")).await,
     ];
-    assert!(results.iter().all(|result| matches!(result, Err(RunError::Lost))), "{results:?}");
+    assert!(results.iter().all(|result| matches!(result, Err(RunError::Lost(_)))), "{results:?}");
     nodes.assert_nothing_left();
 }
 
@@ -99,13 +99,14 @@ fn blocking_run_whose_release_shows_a_loss_fails() {
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let results =
         [redlock.mutex("a").run(|_| nodes.lose("a")), redlock.fenced_mutex("b").run(|_| nodes.lose("b"))];
-    assert!(results.iter().all(|result| matches!(result, Err(RunError::Lost))), "{results:?}");
+    assert!(results.iter().all(|result| matches!(result, Err(RunError::Lost(_)))), "{results:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn release_that_arrives_after_the_validity_shows_no_loss() {
     let nodes = MemoryNodes::new(1);
     let mutex = nodes.redlock().mutex("a").ttl(Duration::from_millis(500)).renewal(Renewal::Never);
+    let mutex = mutex.margin(Duration::from_millis(5));
     let work = mutex.run(async |_lock| {
         sleep(Duration::from_millis(480)).await;
         nodes.stall(0);

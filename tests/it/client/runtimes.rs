@@ -12,7 +12,7 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::common::{acquired, ms, new_runtime};
+use crate::common::{acquired, connected, ms, new_runtime};
 
 /// Creates three nodes that do not answer, and a client on this runtime.
 fn silent_nodes(runtime: &Runtime) -> (MemoryNodes, Redlock) {
@@ -104,7 +104,7 @@ fn loss_is_reported_while_the_clients_runtime_is_stopped() {
         let watch = guard.handle();
         timeout(PROMPT, watch.lost()).await.expect("reported without the renewal task");
     });
-    assert!(guard.remaining() <= ms(5), "the loss was reported too early: {guard:?}");
+    assert!(guard.remaining() <= ms(20), "the loss was reported too early: {guard:?}");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn acquire_after_the_clients_runtime_ended_fails_at_once() {
     let clients = tokio::runtime::Runtime::new().expect("a runtime");
     let (cluster, redlock) = clients.block_on(async {
         let cluster = Cluster::start(1).await;
-        let redlock = cluster.redlock().await;
+        let redlock = connected(cluster.builder().own_thread(false)).await;
         (cluster, redlock)
     });
     drop(clients);
@@ -153,7 +153,9 @@ fn acquire_after_the_clients_runtime_ended_fails_at_once() {
 /// A task that never yields cannot be aborted, and the drop of its runtime would hang.
 #[test]
 fn retries_on_an_ended_client_still_yield() {
-    let ended = new_runtime().block_on(Redlock::connect("memory://")).expect("valid settings");
+    let ended = new_runtime()
+        .block_on(Redlock::builder().nodes("memory://").own_thread(false).connect())
+        .expect("valid settings");
     new_runtime().block_on(async {
         let closed = MemoryNodes::new(1).redlock();
         closed.shutdown(ms(0)).await;

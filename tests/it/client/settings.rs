@@ -34,7 +34,7 @@ const SETTINGS: [(&str, &str); 22] = [
     ("fencing_after_data_loss", "trust_the_clock"),
     ("wait_for_reconfigure", "true"),
     ("allow_eviction", "true"),
-    ("own_thread", "true"),
+    ("own_thread", "false"),
 ];
 
 fn built() -> RedlockBuilder {
@@ -59,7 +59,7 @@ fn built() -> RedlockBuilder {
         .fencing_after_data_loss(FencingAfterDataLoss::TrustTheClock)
         .wait_for_reconfigure()
         .allow_eviction()
-        .own_thread(true)
+        .own_thread(false)
 }
 
 /// A test cannot change its own environment, so it starts itself again.
@@ -87,6 +87,15 @@ fn environment_sets_every_setting() {
     let wrong = read(&[("nodes", "10.0.0.1"), ("ttl", "10")]);
     assert!(wrong.contains(r#"REDLOCK_TTL is "10", but must be a duration, such as 10s"#), "{wrong}");
 
+    // An env file without its last newline, to which the address was appended.
+    const GLUED: &str = "5sREDLOCK_NODES=redis://:hunter2@10.0.0.1";
+    let builder = || Redlock::builder().nodes("memory://");
+    let refused = [builder().namespace(GLUED), builder().holder(GLUED)].map(RedlockBuilder::connect_lazy);
+    let refused = refused.map(|result| format!("{:?}", result.err()));
+    for wrong in refused.into_iter().chain([read(&[("nodes", "10.0.0.1"), ("ttl", GLUED)])]) {
+        assert!(wrong.contains("is hidden, because") && !wrong.contains("hunter2"), "{wrong}");
+    }
+
     // A secret that was made with `echo`.
     for (namespace, shown) in [("billing\n", r"billing\n"), (" billing", " billing")] {
         let wrong = read(&[("nodes", "10.0.0.1"), ("namespace", namespace)]);
@@ -98,24 +107,12 @@ fn environment_sets_every_setting() {
     // A secret that PowerShell has written.
     let wrong = read(&[("nodes", "10.0.0.1"), ("namespace", "\u{feff}billing")]);
     assert!(wrong.contains(r#"is "\u{feff}billing", but must be without the invisible"#), "{wrong}");
-    // A file for `docker run --env-file`.
-    let quoted = read(&[("nodes", "10.0.0.1"), ("namespace", "\"billing\"")]);
-    assert!(quoted.ends_with("warning: the quotes in REDLOCK_NAMESPACE are a part of its text"), "{quoted}");
-    let empty = read(&[("nodes", "10.0.0.1"), ("namespace", "")]);
-    assert!(empty.contains("warning: REDLOCK_NAMESPACE is set but empty"), "{empty}");
-    let misspelled = read(&[("nodes", "10.0.0.1"), ("namspace", "a"), ("port", "tcp://10.0.0.1:6379")]);
-    let warning = "warning: the variable REDLOCK_NAMSPACE has no effect: the setting is REDLOCK_NAMESPACE";
-    assert!(misspelled.ends_with(warning), "{misspelled}");
-    let guessed = read(&[("nodes", "10.0.0.1"), ("strict", "true")]);
-    let warning = "REDLOCK_STRICT has no effect: the setting is REDLOCK_RESTART_PROTECTION";
-    assert!(guessed.ends_with(warning), "{guessed}");
-    let missing = "an address is missing between the commas of REDLOCK_NODES";
-    for (nodes, is_missing) in [("a,,b", true), (",a", true), ("a, b,", false)] {
-        let read = read(&[("nodes", nodes)]);
-        assert_eq!(read.contains(missing), is_missing, "{read}");
-    }
+    let misspelled = read(&[("nodes", "10.0.0.1"), ("tll", "1s"), ("port", "tcp://10.0.0.1:6379")]);
+    assert!(misspelled.ends_with("REDLOCK_TLL has no effect: the setting is REDLOCK_TTL"), "{misspelled}");
+    let without_prefix = Redlock::builder().nodes("10.0.0.1").namespace("");
+    assert_eq!(read(&[("nodes", "10.0.0.1"), ("namespace", "#none")]), format!("Ok({without_prefix:?})"));
     let without_nodes = read(&[("node", "10.0.0.1")]);
-    assert!(without_nodes.contains("REDLOCK_NODE is set instead"), "{without_nodes}");
+    assert!(without_nodes.contains("must be set instead of REDLOCK_NODE,"), "{without_nodes}");
 }
 
 /// As in a plain `cargo test` after the README's commands.
@@ -142,7 +139,7 @@ fn file_sets_every_setting() {
 /// If one client had nodes from its environment in addition to those in the code, it would use other nodes than the other clients.
 #[test]
 fn nodes_in_code_replace_the_configured_ones() {
-    let configured = Redlock::builder().nodes("10.9.9.9");
+    let configured = Redlock::builder().nodes("redis://10.9.9.9");
     assert_eq!(
         format!("{:?}", configured.nodes("10.0.0.1")),
         format!("{:?}", Redlock::builder().nodes("10.0.0.1"))
@@ -171,13 +168,16 @@ fn file_can_set_the_login_of_each_node() {
 fn invalid_file_names_the_setting() {
     for (json, expected) in [
         (r#"{"ttl": 10}"#, r#"ttl is "10", but must be a duration, such as 10s"#),
-        (r#"{"tll": "10s"}"#, r#"unknown setting "tll""#),
+        (r#"{"tll": "10s"}"#, "unknown setting that resembles ttl"),
         (r#"{"renewal": "sometimes"}"#, r#"renewal is "sometimes", but must be while_held or never"#),
-        (r#"{"nodes": [{"address": "a", "pasword": "secret"}]}"#, "unknown setting \"pasword\""),
+        (r#"{"nodes": [{"address": "a", "pasword": "secret"}]}"#, "unknown setting that resembles password"),
         #[cfg(not(feature = "tls-no-provider"))]
         (r#"{"nodes": [{"address": "a", "client_key": "a"}]}"#, "client_key needs the feature `tls`"),
         #[cfg(feature = "tls-no-provider")]
-        (r#"{"nodes": [{"address": "a", "ca_certificate": "/no/file"}]}"#, r#"ca_certificate "/no/file""#),
+        (
+            r#"{"nodes": [{"address": "a", "ca_certificate": "/no/file"}]}"#,
+            "ca_certificate /*** cannot be read",
+        ),
         #[cfg(feature = "tls")]
         (
             r#"{"nodes": [{"address": "a", "reload_certificates": true}]}"#,
@@ -195,6 +195,7 @@ fn invalid_file_names_the_setting() {
         (r#"{"nodes": [{"address": "a", "database": 1, "database": 2}]}"#, "database must be set only once"),
         (r#"{"namespace": "billing "}"#, r#"namespace is "billing ", but must be without whitespace"#),
         (r#"{"namespace": "a\u200bb"}"#, r#"namespace is "a\u{200b}b", but must be without the invisible"#),
+        (r#"{"namespace": ""}"#, r##"namespace is "", but must be a name, or "#none""##),
         (r#"{"namespace": null}"#, "namespace must be a string"),
         (r#"{"namespace": ["billing"]}"#, "namespace must be a string"),
         (r#"{"nodes": [{"address": "a", "password": 1234.5678}]}"#, "password must be a string"),
@@ -203,7 +204,8 @@ fn invalid_file_names_the_setting() {
             r#"{"nodes": [{"address": "a", "database": "x"}]}"#,
             r#"database is "x", but must be a whole number"#,
         ),
-        (r#"{"nodes": [{":secret@10.0.0.1": 6379}]}"#, r#"unknown setting "***""#),
+        (r#"{"nodes": [{":secret@10.0.0.1": 6379}]}"#, "unknown setting; the settings are address"),
+        (r#"{"secret": 1}"#, "unknown setting; the settings are nodes"),
         (r#"{"nodes": true}"#, "nodes must be an address, or a list"),
         (r#"{"nodes": ["a", 1234]}"#, "a node must be an address, or a map"),
         (r#"{"nodes": [{"username": "a"}]}"#, "the address of a node is missing"),
@@ -318,56 +320,68 @@ fn advice_on_a_misplaced_setting_also_fits_a_section() {
 }
 
 #[test]
-fn list_that_looks_like_one_url_says_what_each_server_gets() {
+fn misleading_list_is_refused_with_its_places() {
     for (nodes, expected) in [
-        (
-            "redis://a,b:7000,c/2",
-            "address 1 uses database 0, address 2 uses database 0, address 3 uses database 2",
-        ),
-        ("redis://app:secret@a/2, b", "address 1 uses database 2, address 2 uses database 0"),
-        ("a,b/2?appendfsync_always=true", "address 1 uses database 0, address 2 uses database 2"),
-        ("a,redis+unix:///b?db=2&pass=secret", "address 1 uses database 0, address 2 uses database 2"),
-        ("rediss://:secret@a,b,c", "address 1 uses TLS, address 2 uses no TLS, address 3 uses no TLS"),
-        ("valkeys://a,b/2", "address 1 uses database 0 and TLS, address 2 uses database 2 and no TLS"),
-        ("redis+sentinel://a,b/m,c,d/2", "address 2 uses database 0, address 3 uses database 2"),
-        ("redis://a?password=x,secret/123", "address 1 uses database 0, address 2 uses database ***"),
-        (
-            "redis+sentinel://a/m?sentinel_password=secret,redis://b,c/2",
-            "address 2 uses database 0, address 3 uses database 2",
-        ),
+        ("redis://a,b:7000,c/2", "addresses 2 and 3 differ in their database"),
+        ("redis://app:secret@a/2, b", "addresses 1 and 2 differ in their database"),
+        ("a,b/2?appendfsync_always=true", "addresses 1 and 2 differ in their database"),
+        ("a,redis+unix:///b?db=2&pass=secret", "addresses 1 and 2 differ in their database"),
+        ("rediss://:secret@a,b,c", "addresses 1 and 2 differ in TLS"),
+        ("redis+sentinel://a,b/m,c,d/2", "addresses 2 and 3 differ in their database"),
+        ("a,,b", "address 2 is missing"),
+        (" ,a", "address 1 is missing"),
+        ("redis://:secret@a,,", "address 2 is missing"),
+        ("a,b, ,\n", "address 3 is missing"),
+        ("redis+sentinel://a,,b/m", "address 2 is missing"),
     ] {
-        let builder = Redlock::builder().nodes(nodes);
-        let [finding] = &builder.findings()[..] else { panic!("{nodes}: {:?}", builder.findings()) };
-        assert!(finding.what().ends_with(expected) && !finding.what().contains("secret"), "{finding}");
-        assert_eq!(builder.nodes("a").findings(), [], "the list is replaced");
+        let error = settings_error(Redlock::builder().nodes(nodes)).to_string();
+        assert!(error.contains(expected) && !error.contains("secret"), "{nodes}: {error}");
+        assert!(error.contains("stop all clients first"), "{error}");
     }
 }
 
+/// Without a runtime, a client fails after its settings were accepted, and connects to nothing.
 #[test]
-fn list_that_means_what_it_says_gives_no_warning() {
+fn list_that_means_what_it_says_is_accepted() {
+    let accepted = |nodes: Nodes| {
+        let result = Redlock::builder().nodes(nodes).own_thread(false).connect_lazy();
+        assert!(matches!(result, Err(ConnectError::NoRuntime)), "{result:?}");
+    };
     for nodes in [
+        "a, b,",
         "redis://a,b,c",
         "redis://a,b,c/0",
         "redis://a/2,b/2,c/02",
-        "redis://a/1,rediss://b/2,redis://c",
-        "rediss+sentinel://a,b,c/master/2",
-        "rediss+sentinel://a,b/master/2,c,d",
-        "rediss+cluster://a,b,c?votes=3",
+        "redis://a/1,redis://b/2,redis://c",
+        "redis+sentinel://a,b,c/master/2",
+        "redis+sentinel://a,b/master/2,c,d",
+        "redis+cluster://a,b,c?votes=3",
     ] {
-        assert_eq!(Redlock::builder().nodes(nodes).findings(), [], "{nodes}");
+        accepted(nodes.into());
     }
-    assert_eq!(Redlock::builder().nodes(["a", "b", "rediss://c/2"]).findings(), []);
+    accepted(["a", "b", "redis://c/2"].into());
 }
 
 #[test]
-fn invalid_list_shows_no_password_in_a_warning() {
-    for nodes in [
-        "rediss://a,password=secret",
-        "rediss://app:1,secret,x@a,b",
-        "rediss://secret?x@a,b",
-        "rediss://app:x@secret#x@a,b",
-        "rediss://app:secret,b",
-    ] {
-        assert_eq!(Redlock::builder().nodes(nodes).findings(), [], "{nodes}");
-    }
+#[expect(clippy::needless_borrows_for_generic_args, reason = "each form has its own conversion")]
+fn each_form_of_a_list_gives_the_same_nodes() {
+    // `Debug` shows only the schemes.
+    let list = ["redis://10.0.0.1", "valkey://10.0.0.2"];
+    let (text, strings) = (list.join(","), list.map(str::to_owned).to_vec());
+    let builders = [
+        Redlock::builder().nodes("redis://10.0.0.1, valkey://10.0.0.2"),
+        Redlock::builder().nodes(&text),
+        Redlock::builder().nodes(text),
+        Redlock::builder().nodes(list),
+        Redlock::builder().nodes(&list),
+        Redlock::builder().nodes(&list[..]),
+        Redlock::builder().nodes(&strings),
+        Redlock::builder().nodes(strings.clone()),
+        Redlock::builder().nodes(list.map(NodeConfig::new)),
+        Redlock::builder().nodes(list.map(NodeConfig::from).to_vec()),
+        Redlock::builder().nodes(Nodes::from(&*strings)),
+    ];
+    let shown = builders.map(|builder| format!("{builder:?}"));
+    assert!(shown.iter().all(|text| *text == shown[0]), "{shown:#?}");
+    assert!(format!("{:?}", Redlock::builder().nodes(NodeConfig::new(list[1]))).contains("valkey://***"));
 }

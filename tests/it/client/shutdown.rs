@@ -45,7 +45,7 @@ async fn shutdown_rejects_waiters_and_ends_remaining_locks(backend: Backend) {
 
     assert_eq!(promptly(shutdown).await, ["redlock:long"]);
     backend.assert_eq_in_memory(start.elapsed(), secs(2));
-    assert!(!long.is_valid());
+    assert!(long.remaining().is_zero());
     backend.within(ms(1), long.lost()).await;
     nodes.delete("taken").await;
     backend
@@ -86,7 +86,7 @@ async fn shutdown_names_a_lost_lock_whose_guard_still_exists(backend: Backend) {
     let guard = acquired(redlock.mutex("a").ttl(ttl)).await;
     nodes.fail(0..3, Fault::Refused);
     sleep(backend.pick(ttl * 3, ttl)).await;
-    backend.assert_soon("the end of the validity", async || !guard.is_valid()).await;
+    backend.assert_soon("the end of the validity", async || guard.remaining().is_zero()).await;
     nodes.recover(0..3, Fault::Refused).await;
     assert_eq!(promptly(redlock.shutdown(ms(10))).await, ["redlock:a"]);
 }
@@ -140,7 +140,7 @@ async fn heavy_acquire_during_shutdown_returns_no_valid_guard() {
         assert!((0..3).flat_map(|node| nodes.keys(node)).all(|key| held.contains(&key)), "round {round}");
         for call in calls {
             if let Ok(guard) = call.await.expect("no panic") {
-                assert!(!guard.is_valid(), "round {round}: {guard:?}");
+                assert!(guard.remaining().is_zero(), "round {round}: {guard:?}");
             }
         }
         nodes.assert_nothing_left();
@@ -167,7 +167,7 @@ async fn shutdown_during_renewals_finds_every_guard() {
         let taken = redlock.shutdown(ms(5)).await.len();
         assert_eq!(taken, 4, "round {round}");
         for task in tasks {
-            assert!(!task.await.expect("no panic").is_valid(), "round {round}");
+            assert!(task.await.expect("no panic").remaining().is_zero(), "round {round}");
         }
     }
 }
@@ -182,7 +182,7 @@ async fn shutdown_ends_waiting_callers_and_held_permits() {
     let own = redlock.semaphore("b", 2).await.expect("free");
     sleep(ms(100)).await;
     assert_eq!(redlock.shutdown(ms(10)).await.len(), 1);
-    assert!(!own.is_valid());
+    assert!(own.remaining().is_zero());
     drop(own);
     for call in calls {
         assert!(matches!(call.await.expect("no panic"), Err(AcquireError::Closed)));

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use harness::UnlessHeld;
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{
     Election, ElectionStatus, Finished, Guard, Leader, LeaderChange, Leadership, LockHandle, Mutex, MutexAll,
-    Observer, Redlock, RunError, Semaphore,
+    Observer, Redlock, RunError, Semaphore, Tried,
 };
 
 fn is_send<T: Send>(value: T) -> T {
@@ -34,7 +35,7 @@ async fn lock_futures_can_be_spawned() {
     let task = tokio::spawn(async move {
         let mutex = redlock.mutex("a");
         let guard = is_send(mutex.acquire()).await.expect("free");
-        assert!(is_send(mutex.try_acquire()).await.expect("answered").is_none());
+        assert!(is_send(mutex.try_acquire()).await.is_err_and(|error| error.is_held()));
         is_send(guard.extend(Duration::from_secs(10))).await.expect("held");
         is_send(mutex.inspect()).await.expect("answered");
         let watch = guard.handle();
@@ -46,7 +47,7 @@ async fn lock_futures_can_be_spawned() {
         let guard = is_send(mutex.clone().into_future()).await.expect("free");
         drop(guard);
         let mutex = redlock.mutex_all(["a", "b"]);
-        drop(is_send(mutex.try_acquire()).await.expect("answered"));
+        drop(is_send(mutex.try_acquire()).await.unless_held().expect("answered"));
         let guard = is_send(mutex.acquire()).await.expect("free");
         is_send(guard.extend(Duration::from_secs(10))).await.expect("held");
         let watch = guard.handle();
@@ -56,7 +57,7 @@ async fn lock_futures_can_be_spawned() {
         is_send(mutex.run(async |_| ())).await.expect("run");
         let semaphore = redlock.semaphore("a", 3);
         let guard = is_send(semaphore.acquire()).await.expect("free");
-        drop(is_send(semaphore.try_acquire()).await.expect("answered").expect("free"));
+        drop(is_send(semaphore.try_acquire()).await.expect("free"));
         is_send(semaphore.inspect()).await.expect("answered");
         drop(guard);
         is_send(semaphore.run(async |_| ())).await.expect("run");
@@ -82,7 +83,7 @@ async fn work_under_a_lock_can_be_spawned() {
         let tried = mutex.try_run(async |_| borrowed.len()).await;
         (length.expect("run"), tried.expect("answered"))
     });
-    assert_eq!(task.await.expect("no panic"), (21, Some(21)));
+    assert_eq!(task.await.expect("no panic"), (21, Tried::Ran(21)));
 }
 
 #[tokio::test]
@@ -127,7 +128,7 @@ async fn calls_of_temporary_values_can_be_selected_joined_and_spawned() {
         redlock.fenced_mutex("b").acquire(),
         redlock.mutex_all(["c", "d"]).acquire(),
     );
-    let lost = a.expect("answered").expect("free").handle().lost();
+    let lost = a.expect("free").handle().lost();
     lost.await;
     drop((b.expect("free"), c.expect("free")));
 
@@ -136,7 +137,7 @@ async fn calls_of_temporary_values_can_be_selected_joined_and_spawned() {
     let fenced_work = redlock.fenced_mutex("b").run(async |_, _| borrowed.len());
     let work_on_set = redlock.mutex_all(["c", "d"]).try_run(async |_| borrowed.len());
     let results = (work.await, fenced_work.await, work_on_set.await);
-    assert!(matches!(results, (Ok(5), Ok(5), Ok(Some(5)))), "{results:?}");
+    assert!(matches!(results, (Ok(5), Ok(5), Ok(Tried::Ran(5)))), "{results:?}");
 
     let numbers = (1..=3).map(|number| redlock.mutex("a").run(async move |_| number));
     assert!(futures::future::join_all(numbers).await.iter().all(Result::is_ok));
@@ -176,9 +177,8 @@ async fn future_of_a_call_is_small() {
     assert!(sizes.iter().all(|size| *size < limit), "{sizes:?} bytes, but at most {limit}");
 }
 
-/// These forms compiled with the first released version, too.
 #[tokio::test]
-async fn result_type_of_the_work_can_be_named() {
+async fn work_can_be_passed_through_a_generic_function() {
     async fn in_another_function<F: Future>(
         mutex: &Mutex,
         work: impl FnOnce(LockHandle) -> F,
@@ -186,7 +186,6 @@ async fn result_type_of_the_work_can_be_named() {
         mutex.run(work).await
     }
     let mutex = MemoryNodes::new(3).redlock().mutex("a");
-    assert_eq!(mutex.run::<u32, _>(async |_| 7).await.expect("free"), 7);
     assert_eq!(in_another_function(&mutex, async |_| 7).await.expect("free"), 7);
 }
 

@@ -36,7 +36,7 @@ async fn run_blocking_is_lost_only_if_the_work_has_seen_the_loss() {
             work_into_the_margin(&lock);
             assert!(check(&lock));
         });
-        run.await.map_err(|error| assert!(matches!(error, RunError::Lost), "{error}"))
+        run.await.map_err(|error| assert!(matches!(error, RunError::Lost(_)), "{error}"))
     });
     assert_eq!(futures::future::join_all(runs).await, [Err(()), Err(()), Err(()), Err(()), Ok(())]);
 }
@@ -139,7 +139,10 @@ fn blocking_run_is_lost_only_if_the_work_has_seen_the_loss() {
             work_into_the_margin(&guard.handle());
             looks && guard.is_lost()
         });
-        assert!(matches!((looks, &result), (true, Err(RunError::Lost)) | (false, Ok(false))), "{result:?}");
+        assert!(
+            matches!((looks, &result), (true, Err(RunError::Lost(_))) | (false, Ok(false))),
+            "{result:?}"
+        );
     }
 }
 
@@ -159,7 +162,10 @@ fn blocking_leader_is_lost_only_if_it_has_seen_the_loss() {
             looks && !leader.is_leader()
         });
         assert!(
-            matches!((looks, &result), (true, Err(RunError::Lost)) | (false, Ok(Some(false)))),
+            matches!(
+                (looks, &result),
+                (true, Err(RunError::Lost(_))) | (false, Ok(redlock_quorum::Tried::Ran(false)))
+            ),
             "{result:?}"
         );
     }

@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use futures::{FutureExt, poll};
+use harness::UnlessHeld;
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, AnyLock, ExtendError, ReleaseError, Renewal, RunError};
 use tokio::time::{sleep, timeout};
@@ -61,7 +62,7 @@ async fn call_that_returns_too_late_reports_it() {
 
     let acquired = seen_late(mutex.acquire()).await;
     assert!(matches!(acquired, Err(AcquireError::TooLate(_))), "{acquired:?}");
-    let tried = seen_late(mutex.try_acquire()).await;
+    let tried = seen_late(mutex.try_acquire()).await.unless_held();
     assert!(matches!(tried, Err(AcquireError::TooLate(_))), "{tried:?}");
     let run = seen_late(mutex.run(async |_| panic!("the work runs without the lock"))).await;
     assert!(matches!(run, Err(RunError::Acquire(AcquireError::TooLate(_)))), "{run:?}");
@@ -86,17 +87,9 @@ async fn lock_of_an_unpolled_future_ends_with_its_ttl() {
     let mut acquiring = pin!(mutex.acquire());
     assert!((&mut acquiring).now_or_never().is_none(), "the call completed before the answers arrived");
     sleep(ms(500)).await;
-    assert!(others.mutex("a").try_acquire().await.expect("all nodes answer").is_none(), "it was won");
+    assert!(others.mutex("a").try_acquire().await.is_err_and(|error| error.is_held()), "it was won");
     sleep(ms(600)).await;
-    others
-        .mutex("a")
-        .try_acquire()
-        .await
-        .expect("all nodes answer")
-        .expect("the lock was not renewed")
-        .release()
-        .await
-        .expect("held");
+    others.mutex("a").try_acquire().await.expect("the lock was not renewed").release().await.expect("held");
     assert!(acquiring.await.expect("it tries again").remaining() > ms(900));
 }
 
@@ -105,7 +98,10 @@ async fn try_behind_an_unpolled_call_gets_the_lock() {
     let mutex = slow_nodes().redlock().fenced_mutex("a");
     let mut first = pin!(mutex.acquire());
     assert!(poll!(&mut first).is_pending());
-    let tried = timeout(ms(2_000), mutex.try_acquire()).await.expect("it does not wait for the first call");
+    let tried = timeout(ms(2_000), mutex.try_acquire())
+        .await
+        .expect("it does not wait for the first call")
+        .unless_held();
     assert!(tried.expect("no error").is_some());
 }
 

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, AnyLock, Finished, Inspection, Once, OnceJob, RunError, Skipped};
+use redlock_quorum::{AcquireError, AnyLock, Finished, Inspection, Once, OnceJob, RunError, Skipped, Tried};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +32,7 @@ async fn one_function_runs_under_any_kind_of_lock() {
     async fn work(lock: impl Into<AnyLock>) -> (bool, usize) {
         let lock = lock.into().metadata("export");
         let under_lock = lock.run(async |handle| {
-            assert!(lock.try_acquire().await.expect("answered").is_none());
+            assert!(lock.try_acquire().await.is_err_and(|error| error.is_held()));
             let states = lock.inspect().await.expect("answered");
             (handle.fencing_token().is_some(), states.iter().filter_map(Inspection::metadata).count())
         });
@@ -135,7 +135,7 @@ async fn hung_job_with_hold_at_most_lets_later_slots_run() {
         sleep(MINUTE - SECOND).await;
     };
     assert_eq!(job("2").wait().acquire_timeout(2 * MINUTE).run(work).await.expect("free"), Once::Ran(()));
-    assert!(matches!(hung.await.expect("no panic"), Err(RunError::Lost)));
+    assert!(matches!(hung.await.expect("no panic"), Err(RunError::Lost(_))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,7 +171,7 @@ async fn hung_job_can_be_inspected_and_released_by_force() {
     assert_eq!((status.lock().metadata(), status.lock().expires_in()), (Some("import"), Some(SECOND)));
     assert_eq!(held(&job("2").force_release().await.expect("answered")), [false, true]);
     assert_eq!(job("2").run(async |_| ()).await.expect("free"), Once::Ran(()));
-    assert!(matches!(hung.await.expect("no panic"), Err(RunError::Lost)));
+    assert!(matches!(hung.await.expect("no panic"), Err(RunError::Lost(_))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -202,14 +202,14 @@ async fn invalid_setting_of_a_job_is_reported_by_its_name() {
 async fn candidate_that_tries_leads_only_without_a_leader() {
     let nodes = MemoryNodes::new(3);
     let (ours, theirs) = (nodes.redlock().election("a"), nodes.redlock().election("a"));
-    let leadership = ours.try_campaign().await.expect("answered").expect("no leader");
-    assert!(ours.try_campaign().await.expect("answered").is_none() && ours.status().is_leader());
-    assert_eq!(theirs.try_run(async |_| ()).await.expect("answered"), None);
+    let leadership = ours.try_campaign().await.expect("no leader");
+    assert!(ours.try_campaign().await.is_err_and(|error| error.is_held()) && ours.status().is_leader());
+    assert_eq!(theirs.try_run(async |_| ()).await.expect("answered"), Tried::Held);
     assert!(theirs.force_release().await.expect("answered").by_majority());
     let term = theirs.try_run(async |leader| leader.term()).await.expect("answered");
-    assert!(term > Some(leadership.term()), "{term:?}");
+    assert!(matches!(term, Tried::Ran(term) if term > leadership.term()), "{term:?}");
     let deposed = theirs.try_run(async |_| nodes.lose("a")).await;
-    assert!(matches!(deposed, Err(RunError::Lost)), "{deposed:?}");
+    assert!(matches!(deposed, Err(RunError::Lost(_))), "{deposed:?}");
 }
 
 #[tokio::test(start_paused = true)]

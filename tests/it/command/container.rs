@@ -1,12 +1,12 @@
 //! The command as process 1 of a container.
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use harness::Cluster;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{STUBBORN, TTL, end_of_lock, on_thread, redlock};
+use super::{STUBBORN, TTL, end_of_lock, first_child, on_thread, redlock};
 
 /// Runs the command as process 1 of a container.
 fn in_container(command: &Command) -> Command {
@@ -36,7 +36,7 @@ async fn process_1_passes_signals_on_and_waits_for_orphans() {
     let mut messages = BufReader::new(container.stderr.take().expect("a pipe"));
     let read = on_thread(move || messages.read_line(&mut String::new()).map(|_| messages));
     let _messages = read.await.expect("a line");
-    kill_process(child_of(&container), Signal::TERM).expect("it waits for the lock");
+    kill_process(first_child(Pid::from_child(&container)), Signal::TERM).expect("it waits for the lock");
     let ended = on_thread(move || container.wait()).await;
     assert_eq!(ended.expect("started").code(), Some(143));
 }
@@ -53,7 +53,7 @@ async fn no_process_of_a_killed_container_outlives_the_lock() {
     let mut output = container.stdout.take().expect("a pipe");
     let read = on_thread(move || output.read(&mut [0; 9]).map(|_| output));
     let mut output = read.await.expect("a line");
-    kill_process(child_of(&container), Signal::KILL).expect("it runs");
+    kill_process(first_child(Pid::from_child(&container)), Signal::KILL).expect("it runs");
     // The output ends when all processes have closed it.
     let read = on_thread(move || output.read_to_end(&mut Vec::new()));
     read.await.expect("the end");
@@ -61,8 +61,20 @@ async fn no_process_of_a_killed_container_outlives_the_lock() {
     container.wait().expect("it has ended");
 }
 
-fn child_of(command: &Child) -> Pid {
-    let id = command.id();
-    let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).expect("it runs");
-    Pid::from_raw(children.trim().parse().expect("one child")).expect("a process")
+/// Like macOS, this hides the tree of processes. A shell is process 1, so the end of the command kills nothing.
+#[tokio::test]
+#[ignore = "needs PID namespaces"]
+async fn foreign_proc_leaves_the_process_group_within_reach() {
+    const SCRIPT: &str = r#"
+        "$@" run a --grace 1s -- sh -c 'trap "" TERM; (sleep 60; :) & echo $! >step'
+        echo $?; kill -0 $(cat step) && echo the step runs
+        mkfifo started
+        { "$@" run b --ttl 20s -- sh -c 'trap "sleep 2; echo late" TERM; echo >started; sleep 60 & wait' &
+          read _ <started; kill -KILL $!; } | cat"#;
+    let cluster = Cluster::start(1).await;
+    let (mut container, command) = (Command::new("unshare"), redlock(&cluster));
+    container.args(["--pid", "--fork", "--kill-child", "sh", "-c", SCRIPT, "sh"]);
+    container.arg(command.get_program()).args(command.get_args()).current_dir(cluster.servers[0].directory());
+    let output = on_thread(move || container.output()).await.expect("started");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "124\n", "{output:?}");
 }

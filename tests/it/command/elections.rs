@@ -15,7 +15,7 @@ async fn first_message(cluster: &Cluster, options: &str) -> String {
     command.args(["run", "a"]).args(options.split_whitespace()).args(["--", "true"]);
     let mut command = command.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("started");
     let mut lines = BufReader::new(command.stderr.take().expect("a pipe")).lines();
-    promptly(lines.next_line()).await.expect("UTF-8").expect("a message")
+    super::next_message(&mut lines).await
 }
 
 #[tokio::test]
@@ -34,7 +34,8 @@ async fn status_and_waiter_name_servers_that_cannot_elect() {
 
     assert_eq!(run(&cluster, &["bootstrap", "--yes"]).await.0, 0);
     let healthy = status().await;
-    assert!(healthy.matches("elections: can vote").count() == 3 && !healthy.contains("warning"), "{healthy}");
+    assert_eq!(healthy.matches("elections: can vote").count(), 3, "{healthy}");
+    assert!(!super::messages(healthy.as_bytes()).contains("warning"), "{healthy}");
 
     cluster.servers[0].delete("redlock#node").await;
     let bare = status().await;
@@ -93,7 +94,7 @@ async fn standby_with_new_settings_says_why_and_runs_after_reconfigure() {
     assert!(promptly(standby.wait()).await.expect("our own child").success());
 }
 
-/// The advice of docs/restarts.md#restarting-a-server, with a shorter `max_ttl`.
+/// The advice of docs/servers.md#restarting-a-server, with a shorter `max_ttl`.
 #[tokio::test]
 async fn probe_between_restarts_readmits_the_server() {
     let mut cluster = Cluster::start(3).await;

@@ -56,10 +56,12 @@ async fn margin_after(fault: Fault) -> Duration {
     command.args(["run", "job", "--ttl", TTL, "--", "sh", "-c", STUBBORN]);
     let mut command = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("started");
     let group = group_of_program(&mut command).await;
+    // The watchdog leads the group, and waits for a stopped command.
+    let program = || processes_of(group).into_iter().filter(|process| *process != group.to_string());
     let mut processes = Vec::new();
-    until("the watchdog, the shell and two other processes run", async || {
-        processes = processes_of(group);
-        processes.len() == 4
+    until("the shell and two other processes run", async || {
+        processes = program().collect();
+        processes.len() == 3
     })
     .await;
     let id = Pid::from_child(&command);
@@ -86,7 +88,7 @@ async fn margin_after(fault: Fault) -> Duration {
     }
     let is_running = || processes.iter().any(|process| group_of(process) == Some(group));
     let margin = margin_at_the_end(&cluster, valid_until, is_running).await;
-    assert!(processes_of(group).is_empty(), "{fault:?}");
+    assert_eq!(program().next(), None, "{fault:?}");
     let _ = kill_process(id, Signal::KILL);
     command.wait().expect("it has ended");
     margin.unwrap_or_else(|late| panic!("{fault:?}: the program ended {late:?} too late"))

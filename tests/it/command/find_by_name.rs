@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{bash, redlock, run};
+use crate::common::reserved_mutex;
 
 /// A server that can vote, and refuses `SCAN`.
 async fn server_without_scan() -> Cluster {
@@ -82,7 +83,7 @@ async fn unescaped_name_of_a_running_job_leads_to_its_status() {
     let cluster = server_without_scan().await;
     let client = cluster.builder().holder("anna").connect().await.expect("a node");
     for (job, lock) in [("db:backfill", "once:db%3Abackfill:7"), ("a:b:c d", "once:a%3Ab%3Ac d:7")] {
-        let _guard = client.mutex(lock).await.expect("free");
+        let _guard = reserved_mutex(&client, lock).await.expect("free");
         let typed = format!("once:{job}");
         let (code, output, _) = run(&cluster, &["status", &typed]).await;
         assert!(code == 0 && output.starts_with("not done\nlock: free"), "{output}");
@@ -107,7 +108,8 @@ async fn offer_to_delete_names_its_job_if_two_are_typed_alike() {
     let cluster = server_without_scan().await;
     let client = cluster.redlock().await;
     let jobs = [("backup", "once:backup"), ("backup:db", "once:backup%3Adb")];
-    let _guards = join_all(jobs.map(async |(_, lock)| client.mutex(lock).await.expect("free"))).await;
+    let _guards =
+        join_all(jobs.map(async |(_, lock)| reserved_mutex(&client, lock).await.expect("free"))).await;
     assert_eq!(run(&cluster, &["once", "backup", "--slot", "db", "--", "true"]).await.0, 0);
     let (_, before_question, _) = run(&cluster, &["release", "once:backup:db"]).await;
     assert!(before_question.contains("once:backup:db is slot db of the job backup."), "{before_question}");
@@ -126,7 +128,7 @@ async fn offer_to_delete_names_its_job_if_two_are_typed_alike() {
 async fn status_finds_the_last_permit_and_the_gate_also_as_json() {
     let cluster = server_without_scan().await;
     let client = cluster.builder().holder("anna").connect().await.expect("a node");
-    let _permit = client.mutex("semaphore:a:256").await.expect("free");
+    let _permit = reserved_mutex(&client, "semaphore:a:256").await.expect("free");
     let _writer = client.rwlock("b").write().await.expect("free");
     let status = async |name| {
         let (_, output, error) = run(&cluster, &["status", name, "--json"]).await;
@@ -198,8 +200,8 @@ async fn list_that_finds_nothing_names_a_command_that_finds_the_lock() {
     let _guards = (
         client.mutex("invoices/42").await.expect("free"),
         client.semaphore("exports", 1).await.expect("free"),
-        client.mutex("once:migrate:v42").await.expect("free"),
-        client.mutex("once:db%3Aseed:v42").await.expect("free"),
+        reserved_mutex(&client, "once:migrate:v42").await.expect("free"),
+        reserved_mutex(&client, "once:db%3Aseed:v42").await.expect("free"),
     );
     for (prefix, hint, expected) in [
         ("invoices/*", "not a pattern", "redlock list invoices/"),

@@ -53,7 +53,7 @@ async fn verbose_run_explains_the_wait_for_a_restarted_master() {
         watched.master.restart_empty().await;
         let has_aged = async || watched.master.info("server", "uptime_in_seconds").await != "0";
         until("the rest of the wait is shorter than that for a Sentinel", has_aged).await;
-        messages(command(&watched, "run job -v -- true")).await.contains("no lock is available")
+        messages(command(&watched, "run job -v -- true")).await.contains("too few servers can vote yet")
     })
     .await;
 }

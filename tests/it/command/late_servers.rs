@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 
 use super::recipes::recipe;
-use crate::common::{HOUR, secs};
+use crate::common::{HOUR, reserved_mutex, secs};
 
 const STILL_WAITS: &str = "still waits, because";
 
@@ -246,10 +246,9 @@ async fn job_that_waits_for_a_late_server_keeps_its_period() {
     assert_eq!(periods_after_a_change_at(STILL_WAITS).await, [true, false]);
 }
 
-/// Released versions choose this period, too.
 #[tokio::test]
-async fn job_that_connects_in_time_chooses_its_period_then() {
-    assert_eq!(periods_after_a_change_at("tries again").await, [false, true]);
+async fn job_that_connects_late_keeps_its_period() {
+    assert_eq!(periods_after_a_change_at("tries again").await, [true, false]);
 }
 
 /// Each of the first connects logs in, up to 40 times. In the job's 30 s, a longer loop would do so 120 times.
@@ -268,7 +267,7 @@ async fn waiting_job_keeps_its_connection_to_a_healthy_server() {
 #[tokio::test]
 async fn job_that_waits_for_another_machine_outlasts_its_time() {
     let (cluster, proxy, dead) = (Cluster::start(1).await, closed_proxy().await, dead_server().await);
-    let guard = cluster.redlock().await.mutex("once:a:1").await.expect("free");
+    let guard = reserved_mutex(&cluster.redlock().await, "once:a:1").await.expect("free");
     let mut job = start(&proxy.address(), JOB);
     job.says("tries again").await;
     // Its time ends a few seconds after that of the job.
@@ -285,6 +284,7 @@ async fn running_program_outlasts_the_time_even_without_a_quorum() {
     let (server, proxy, dead) = (Server::start().await, closed_proxy().await, dead_server().await);
     // The lock survives the second outage.
     let mut job = command(&proxy.address(), &format!("{JOB} -v -- cat"));
+    job.env("REDLOCK_RESTART_PROTECTION", "off");
     let mut job = Started::new(job.env("REDLOCK_MAX_TTL", "200s").env("REDLOCK_TTL", "200s"));
     job.says(STILL_WAITS).await;
     // Its time ends 10 s after that of the job.
@@ -315,7 +315,7 @@ impl RecordedAtItsLimit {
         let (server, proxy, dead) = (Server::start().await, closed_proxy().await, dead_server().await);
         let mut job = command(&proxy.address(), &format!("{JOB} --at-most-once {options} -- sh -c"));
         // The lock survives the second outage.
-        job.env("REDLOCK_MAX_TTL", "90s").env("REDLOCK_TTL", "90s");
+        job.env("REDLOCK_MAX_TTL", "90s").env("REDLOCK_TTL", "90s").env("REDLOCK_RESTART_PROTECTION", "off");
         let mut job = Started::new(job.arg("echo the program runs >&2; cat; echo ran"));
         job.says(STILL_WAITS).await;
         // Its time ends 10 s after that of the job.
@@ -368,7 +368,7 @@ async fn job_that_is_recorded_at_its_limit_is_stopped_by_a_loss() {
 async fn job_that_has_connected_outlasts_a_later_outage() {
     let (cluster, dead) = (Cluster::start(1).await, dead_server().await);
     let proxy = Proxy::before(cluster.servers[0].port()).await;
-    let guard = cluster.redlock().await.mutex("once:a:1").await.expect("free");
+    let guard = reserved_mutex(&cluster.redlock().await, "once:a:1").await.expect("free");
     let job = start(&proxy.address(), "once a --slot 1 --remember 30s --wait");
     until("the job waits", async || cluster.servers[0].type_in("EXISTS redlock#wait:once:a:1").await).await;
     proxy.hold(Direction::BOTH);

@@ -140,20 +140,6 @@ async fn lost_lock_is_called_deleted_only_if_it_was() {
     }
 }
 
-/// The clock of the server stands still, so it is new for each command.
-#[tokio::test]
-async fn verbose_command_says_why_it_waits_for_a_new_server() {
-    let clock = Clock::stopped().expect("a clock");
-    let cluster = Cluster { servers: vec![Server::start_with_clock(&clock).await] };
-    // On a busy machine, the wait can be over before it is explained.
-    until("the reason for the wait", async || {
-        let (_, _, error) = run(&cluster, &["run", "a", "-v", "--", "true"]).await;
-        error.contains("no lock is available for the next")
-            && error.contains("started 0 s before this client connected")
-    })
-    .await;
-}
-
 /// The clock of the server stands still, so each command waits for its vote.
 #[tokio::test]
 async fn verbose_command_opens_no_further_connection() {
@@ -249,60 +235,6 @@ async fn remembered_slot_is_skipped_in_silence_and_keeps_its_time() {
     assert_eq!(run(&cluster, &line).await, (0, String::new(), String::new()));
     let left = cluster.servers[0].expiry("redlock#done:a:1").await.expect("recorded");
     assert!((1_800..=3_600).contains(&left.as_secs()), "{left:?}");
-}
-
-/// Two machines would use different locks, and run the same program at the same time.
-#[tokio::test]
-async fn variables_without_effect_and_an_empty_namespace_cause_a_warning() {
-    const RUN: [&str; 4] = ["run", "a", "--", "true"];
-    let cluster = Cluster::start(1).await;
-    let nodes = cluster.addresses().join(",");
-    let run = |variables: &[(&str, &str)], arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));
-        let output = command.args(arguments).envs(variables.iter().copied()).output().expect("started");
-        [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("UTF-8"))
-    };
-    let empty = [("REDLOCK_NODES", &*nodes), ("REDLOCK_NAMESPACE", "")];
-    let [_, error] = run(&empty, &RUN);
-    assert!(error.contains("REDLOCK_NAMESPACE is set but empty"), "{error}");
-    assert!(error.contains("to use the default namespace, redlock, remove the variable"), "{error}");
-    let [status, error] = run(&empty, &["status"]);
-    assert!(
-        status.contains("warning: REDLOCK_NAMESPACE is set but empty") && error.is_empty(),
-        "{status}{error}"
-    );
-    let [_, error] = run(&[("REDLOCK_NODES", &nodes), ("REDLOCK_NAMSPACE", "billing")], &RUN);
-    assert!(error.contains("REDLOCK_NAMSPACE has no effect: the setting is REDLOCK_NAMESPACE"), "{error}");
-    let [_, error] = run(&[("REDLOCK_NODES", &nodes), ("\u{feff}REDLOCK_NAMESPACE", "billing")], &RUN);
-    assert!(error.contains(r"the variable \u{feff}REDLOCK_NAMESPACE has no effect"), "{error}");
-    let [_, error] = run(&[("REDLOCK_NODE", &nodes), ("REDLOCK_NAMESPACE", "billing")], &RUN);
-    assert!(error.contains("REDLOCK_NODE has no effect: the setting is REDLOCK_NODES"), "{error}");
-    assert!(error.contains("REDLOCK_NAMESPACE has no effect, because REDLOCK_NODES is not set"), "{error}");
-    let [_, error] = run(&empty, &["--config", "/no/such/file", "status"]);
-    for variable in ["REDLOCK_NODES", "REDLOCK_NAMESPACE"] {
-        let warning = format!("{variable} has no effect, because --config is used");
-        assert!(error.contains(&warning), "{error}");
-    }
-    // These variables are set by Kubernetes, or by this command.
-    let normal = [("REDLOCK_NODES", &*nodes), ("REDLOCK_PORT", "tcp://10.0.0.1:6379"), ("REDLOCK_NAME", "a")];
-    assert_eq!(run(&normal, &RUN), ["", ""]);
-}
-
-/// With `strict`, the new server would have no vote for an hour.
-#[tokio::test]
-async fn guessed_variable_for_strict_warns_once_and_has_no_effect() {
-    let cluster = Cluster::start(1).await;
-    let mut with_variables = Command::new(env!("CARGO_BIN_EXE_redlock"));
-    with_variables.env("REDLOCK_NODES", cluster.addresses().join(",")).env("REDLOCK_MAX_TTL", "1h");
-    let with_file = redlock(&cluster);
-    for mut command in [with_variables, with_file] {
-        command.env("REDLOCK_STRICT", "true").args(["run", "a", "--", "true"]);
-        let mut command = tokio::process::Command::from(command);
-        let ended = promptly(command.kill_on_drop(true).output()).await.expect("started");
-        let warning = "REDLOCK_STRICT has no effect: the setting is REDLOCK_RESTART_PROTECTION";
-        let warnings = String::from_utf8_lossy(&ended.stderr).matches(warning).count();
-        assert!(ended.status.success() && warnings == 1, "{ended:?}");
-    }
 }
 
 #[tokio::test]
@@ -422,24 +354,4 @@ async fn failed_release_gives_one_warning_and_keeps_the_exit_code() {
         assert_eq!(error.matches("the release of a was not confirmed").count(), 1, "{kind}: {error}");
     }))
     .await;
-}
-
-#[tokio::test]
-async fn list_with_one_database_warns_and_keeps_its_keys() {
-    let cluster = Cluster::start(3).await;
-    let nodes = format!("redis://{}/2", cluster.addresses().join(","));
-    let file = cluster.servers[0].directory().join("list.toml");
-    std::fs::write(&file, format!("nodes = {nodes:?}")).expect("a file");
-    for arguments in ["once job --slot 1 -- true", "status"] {
-        let command = || tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
-        for command in [command().env("REDLOCK_NODES", &nodes), command().arg("--config").arg(&file)] {
-            let output = promptly(command.args(arguments.split(' ')).output()).await.expect("started");
-            assert!(output.status.success(), "{output:?}");
-            let said = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
-            assert_eq!(said.matches("address 3 uses database 2").count(), 1, "{said}");
-        }
-    }
-    // A quorum has the record, so at least one of these two.
-    let record = async |node: usize| cluster.servers[node].value("redlock#done:job:1").await;
-    assert!(record(0).await.or(record(1).await).is_some());
 }

@@ -29,11 +29,12 @@ async fn daily_job_runs_once_for_each_local_date() {
 }
 
 #[tokio::test]
-async fn unknown_time_zone_warns_if_the_slot_depends_on_it() {
+async fn unknown_time_zone_is_refused_if_the_slot_depends_on_it() {
     let cluster = Cluster::start(1).await;
-    for (zone, arguments, warnings) in [
+    for (zone, arguments, errors) in [
         ("No/Where", "once a --every 1d -- true", 1),
         ("No/Where", "status a --every 1d", 1),
+        ("No/Where", "status a", 0),
         ("No/Where", "once b --every 1h -- true", 0),
         ("No/Where", "once c --slot 1 -- true", 0),
         ("AAA-12", "once d --every 1d -- true", 0),
@@ -44,9 +45,9 @@ async fn unknown_time_zone_warns_if_the_slot_depends_on_it() {
         // This folder has no time zones.
         command.env("TZDIR", cluster.servers[0].directory()).env("TZ", zone).args(arguments.split(' '));
         let output = on_thread(move || command.output()).await.expect("started");
-        assert!(output.status.success(), "{output:?}");
+        assert_eq!(output.status.code(), Some(if errors == 0 { 0 } else { 125 }), "{output:?}");
         let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(said.matches(&format!("TZ is {zone}")).count(), warnings, "{arguments}: {said}");
+        assert_eq!(said.matches(&format!("TZ is {zone}")).count(), errors, "{arguments}: {said}");
     }
 }
 
@@ -65,33 +66,49 @@ fn link_to_utc(folder: &Path, hours: i32) -> PathBuf {
 async fn daily_job(mut command: Command) -> (String, String) {
     command.args(["once", "job", "--every", "1d", "--", "printenv", "REDLOCK_NAME"]);
     let output = on_thread(move || command.output()).await.expect("started");
-    assert!(output.status.success(), "{output:?}");
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
     (text(output.stdout), text(output.stderr))
 }
 
 #[tokio::test]
-async fn zone_file_with_another_offset_warns_and_shifts_no_slot() {
-    let (cluster, clock) = (Cluster::start(1).await, Clock::stopped().expect("a clock"));
-    // At noon in UTC, a zone that is 14 hours ahead has the next date.
-    clock.show(Duration::from_secs(20_000 * 86_400 + 43_200));
-    for (hours, prefix, runs) in [(0, ":", true), (14, ":", false), (14, "", false)] {
+async fn zone_file_with_another_offset_is_refused() {
+    let cluster = Cluster::start(1).await;
+    for (hours, prefix, runs) in [(14, ":", false), (14, "", false), (0, ":", true)] {
         let folder = Directory::new();
         let link = link_to_utc(folder.path(), hours);
         let mut command = redlock(&cluster);
-        command.envs(clock.surroundings().variables).env("TZDIR", folder.path().join("zoneinfo"));
+        command.env("TZDIR", folder.path().join("zoneinfo"));
         command.env("TZ", format!("{prefix}{}", link.display()));
         let (lock, said) = daily_job(command).await;
         assert_eq!(!lock.is_empty(), runs, "{hours}: {lock}");
-        assert_eq!(said.contains("--every counts in UTC"), hours != 0, "{said}");
+        assert_eq!(said.contains("has the offset +14"), hours != 0, "{said}");
     }
 }
 
 #[tokio::test]
+async fn zone_file_that_differs_only_in_summer_is_refused_in_winter() {
+    const NEW_YEAR: u32 = 20_089 * 86_400;
+    let (cluster, clock, folder) =
+        (Cluster::start(1).await, Clock::stopped().expect("a clock"), Directory::new());
+    clock.show(Duration::from_secs(NEW_YEAR.into()));
+    let link = link_to_utc(folder.path(), 0);
+    // One transition, after 90 days, from the first offset to the second.
+    let counts = [0, 0, 0, 1, 2, 4].map(u32::to_be_bytes).concat();
+    let transition = [&(NEW_YEAR + 90 * 86_400).to_be_bytes()[..], &[1]].concat();
+    let offsets = [&[0; 6][..], &3_600_u32.to_be_bytes(), &[1, 0]].concat();
+    let zone = [&b"TZif"[..], &[0; 16], &counts, &transition, &offsets, b"AAA\0"].concat();
+    std::fs::write(&link, zone).expect("a file");
+    let mut command = redlock(&cluster);
+    command.envs(clock.surroundings().variables).env("TZDIR", folder.path().join("zoneinfo")).env("TZ", link);
+    let (lock, said) = daily_job(command).await;
+    assert!(lock.is_empty() && said.contains("has the offset +01"), "{said}");
+}
+
+#[tokio::test]
 #[ignore = "needs mount namespaces"]
-async fn mounted_time_zone_warns_unless_tz_names_a_zone() {
+async fn mounted_time_zone_is_refused_unless_tz_names_a_zone() {
     let cluster = Cluster::start(1).await;
-    for (hours, zone, warns) in [
+    for (hours, zone, is_refused) in [
         (Some(14), None, true),
         (Some(14), Some("AAA-14"), false),
         (Some(14), Some("UTC"), false),
@@ -108,8 +125,8 @@ async fn mounted_time_zone_warns_unless_tz_names_a_zone() {
         container.arg(etc.path()).arg(command.get_program()).args(command.get_args());
         container.env("TZDIR", "/etc/zoneinfo").env_remove("TZ").envs(zone.map(|zone| ("TZ", zone)));
         let (_, said) = daily_job(container).await;
-        assert_eq!(said.contains("--every counts in"), warns, "{hours:?} {zone:?}: {said}");
-        assert_eq!(said.contains("/etc/localtime has the offset +14"), warns, "{said}");
+        assert_eq!(said.contains("--every counts periods"), is_refused, "{hours:?} {zone:?}: {said}");
+        assert_eq!(said.contains("/etc/localtime has the offset +14"), is_refused, "{said}");
     }
 }
 
@@ -137,13 +154,42 @@ async fn job_without_overlap_is_skipped_while_an_earlier_run_continues() {
     let mut third = tokio::process::Command::from(third);
     let mut third = third.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("started");
     let mut messages = tokio::io::BufReader::new(third.stderr.take().expect("a pipe")).lines();
-    let line = promptly(messages.next_line()).await.expect("UTF-8").expect("a message");
+    let line = super::next_message(&mut messages).await;
     assert!(line.contains("waits, because another machine is running the job: held by"), "{line}");
 
     // `wait` also closes the input, so that the first run ends.
     on_thread(move || first.wait()).await.expect("started");
     assert!(promptly(third.wait()).await.expect("started").success());
     assert_eq!(run(&cluster, &second).await.1, "ran\n");
+}
+
+#[tokio::test]
+async fn skip_prints_one_line_from_the_third_period_behind_one_run() {
+    let cluster = Cluster::start(1).await;
+    let starts = [("1h", 3_600), ("1d", 86_400)].map(async |(every, seconds)| {
+        let clock = Clock::stopped().expect("a clock");
+        let start = |period: u64| {
+            clock.show(Duration::from_secs(20_000 * 86_400 + period * seconds));
+            let mut command = redlock(&cluster);
+            command.envs(clock.surroundings().variables).env("TZ", "UTC");
+            command.args(["once", every, "--every", every, "--ttl", "6s", "--no-overlap", "--"]);
+            command.args(["sh", "-c", "echo started; read _"]);
+            command
+        };
+        let mut hung = start(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("started");
+        let mut output = hung.stdout.take().expect("a pipe");
+        on_thread(move || output.read_exact(&mut [0; 8])).await.expect("a line");
+        for (period, lines) in [(2, 0), (3, 1), (40, 1)] {
+            let mut command = start(period);
+            let skipped = on_thread(move || command.output()).await.expect("started");
+            assert!(skipped.status.success() && skipped.stdout.is_empty(), "{skipped:?}");
+            let said = super::messages(&skipped.stderr);
+            let warnings = said.matches("has blocked it for at least 3 periods").count();
+            assert_eq!([said.lines().count(), warnings], [lines; 2], "{every}, {period}: {said}");
+        }
+        on_thread(move || hung.wait()).await.expect("started");
+    });
+    futures::future::join_all(starts).await;
 }
 
 /// Checks that the job `db:seed` is skipped, until the command in the last of these messages is typed.
@@ -183,7 +229,9 @@ async fn recorded_job_whose_lock_is_lost_before_the_start_advises_a_check_before
     proxy.fail_after_request("\ndone:");
     let mut job = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
     job.args(["once", "db:seed", "--slot", "1", "--at-most-once", "--", "echo", "ran"]);
-    job.env("REDLOCK_NODES", proxy.address()).env("REDLOCK_MARGIN", "10s");
+    job.env("REDLOCK_NODES", proxy.address())
+        .env("REDLOCK_MARGIN", "10s")
+        .env("REDLOCK_RESTART_PROTECTION", "off");
     job.env("REDLOCK_MAX_TTL", TTL).env("REDLOCK_TTL", TTL).kill_on_drop(true);
     let outage = async {
         until("the margin begins", async || {

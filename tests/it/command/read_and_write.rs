@@ -1,5 +1,6 @@
 //! `redlock run --read` and `--write`.
 
+use crate::common::reserved_mutex;
 use harness::{Cluster, promptly, until};
 
 fn command(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
@@ -21,7 +22,10 @@ async fn command_reads_with_readers_and_writes_alone() {
         let (code, error) = run(options).await;
         assert_eq!(code, 0, "{options}: {error}");
         let keys = cluster.servers[0].keys().await;
-        assert!(keys.iter().all(|key| key.contains("#node") || key.contains("#fence")), "{keys:?}");
+        assert!(
+            keys.iter().all(|key| ["#node", "#fence", "#witness"].iter().any(|kept| key.contains(kept))),
+            "{keys:?}"
+        );
     }
     let lock = cluster.redlock().await.rwlock("a");
     let reader = lock.read().await.expect("free");
@@ -45,7 +49,7 @@ async fn command_shows_and_releases_the_gate_but_no_mutex_with_its_name() {
     let client = cluster.builder().holder("anna").connect().await.expect("reachable");
     for (metadata, is_gate) in [("write", true), ("other", false)] {
         // Like a writer that was paused before it got the lock.
-        let _gate = client.mutex("rwlock:a").metadata(metadata).await.expect("free");
+        let _gate = reserved_mutex(&client, "rwlock:a").metadata(metadata).await.expect("free");
         for arguments in ["status a", "run a --read -n -v -- true", "release -y a"] {
             let text = redlock(arguments).await;
             assert_eq!(text.contains("the writer anna has its turn"), is_gate, "{arguments}: {text}");

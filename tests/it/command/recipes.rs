@@ -1,4 +1,4 @@
-//! The recipes of docs/command.md and docs/signals.md, as displayed.
+//! The recipes of docs/command.md, as displayed.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -25,7 +25,7 @@ async fn systemd_units_accept_the_exit_code_after_term() {
 
 /// Reads the command of a recipe from the documentation.
 pub(super) fn recipe(start: &str) -> String {
-    let text = ["docs/command.md", "docs/signals.md"].map(read).concat();
+    let text = read("docs/command.md");
     let line = text.lines().find_map(|line| Some(&line[line.find(start)?..]));
     line.unwrap_or_else(|| panic!("no recipe contains {start:?}")).to_owned()
 }
@@ -174,34 +174,6 @@ async fn recipe_of_a_backup_repeats_a_failed_dump_before_it_uploads() {
     machine.install("dump", "echo rows");
     all_succeed(vec![machine.start(&backup_line())]).await;
     assert_eq!(machine.log(), ["dump", "dump", "upload", "rows"]);
-}
-
-fn script_with_a_filter() -> String {
-    ["set -e", "exec 3> ", "./dump | tee", "exec 3>&-"].map(recipe).join("\n")
-}
-
-#[tokio::test]
-async fn recipe_of_a_filter_does_not_record_a_failed_dump() {
-    let cluster = Cluster::start(1).await;
-    let machine = Machine(&cluster);
-    let line = format!("redlock once dump --slot a --wait -- bash -c '{}'", script_with_a_filter());
-    machine.install("dump", "exit 3");
-    assert_eq!(output_of(machine.start(&line)).await.status.code(), Some(3));
-    machine.install("dump", "echo rows");
-    all_succeed(vec![machine.start(&line)]).await;
-    assert_eq!(machine.log(), ["dump", "dump"]);
-}
-
-#[tokio::test]
-async fn recipe_of_a_slow_filter_gives_a_whole_archive() {
-    let cluster = Cluster::start(1).await;
-    let machine = Machine(&cluster);
-    machine.install("dump", "echo rows");
-    let script = script_with_a_filter();
-    let line =
-        format!("redlock run a -- bash -c 'gzip() {{ sleep 3; cat; }}; {script}' && cat dump.gz >> log");
-    all_succeed(vec![machine.start(&line)]).await;
-    assert_eq!(machine.log(), ["dump", "rows"]);
 }
 
 #[tokio::test]

@@ -77,7 +77,8 @@ async fn login_that_ends_during_the_wait_starts_no_program() {
     // With a longer ttl, the command would still rely on having seen this holder.
     let _guard =
         cluster.redlock().await.mutex("a").ttl(Duration::from_secs(2)).acquire().await.expect("free");
-    let waiter = command(&format!("redis://old:secret@{}", server.address()), "run a --wait 15s");
+    // It sees the holder when the new server can vote, after up to 12 s, and relies on that for 4 s.
+    let waiter = command(&format!("redis://old:secret@{}", server.address()), "run a --wait 22s");
     let (outcome, ()) = tokio::join!(outcome(waiter), async {
         until("the command waits", async || server.type_in("EXISTS redlock#wait:a").await).await;
         server.type_in::<()>("ACL DELUSER old").await;

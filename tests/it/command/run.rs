@@ -24,6 +24,11 @@ async fn exit_code_says_how_the_program_ended() {
         (&["run", "a", "--max-time", "100ms", "--", "sleep", "60"], 124, "--max-time is over"),
         (&["run", "held", "-n", "--", "true"], 75, "another client holds the lock held"),
         (&["run", "held", "-w", "2s", "-E", "7", "--", "true"], 7, "another client holds the lock held"),
+        (
+            &["run", "held", "--nonblock", "--conflict-exit-code", "0", "--verbose", "--", "false"],
+            0,
+            "holds the lock",
+        ),
         (&["run", "held", "--at-most", "3", "--", "true"], 0, ""),
         (&["run", "full", "--at-most", "2", "-n", "--", "true"], 75, "all permits of full are held"),
         (
@@ -63,15 +68,18 @@ async fn exit_code_says_how_the_program_ended() {
         ),
         (
             &["once", "job", "--slot", "$(date +%F)", "--", "true"],
-            0,
-            "no shell has replaced the text $(date +%F)",
+            125,
+            "no shell or template has replaced this text",
         ),
+        (&["once", "job", "--slot", "$day", "--", "true"], 0, "no shell has replaced the text $day"),
+        (&["run", "once:report", "--", "true"], 125, "the lock of a job has the same key"),
         (&["run", "$JOB", "--", "true"], 0, "no shell has replaced the text $JOB"),
         (&["run", "a", "--ttl", "60s", "--", "true"], 0, "the ttl of 60s is reduced to the max_ttl of 20s"),
+        (&["run", "a", "--", "sh", "-c", "sleep 60 & exit 0"], 0, ""),
         (
-            &["run", "a", "--", "sh", "-c", "sleep 60 & exit 0"],
-            0,
-            "killed what the program has left behind: s",
+            &["run", "a", "--grace", "100ms", "--", "sh", "-c", "(sleep 60; :) & exit 0"],
+            124,
+            "stops what the program has left behind: sh",
         ),
         (&["status"], 0, ""),
     ] {
@@ -122,8 +130,11 @@ async fn arguments_that_are_not_utf8_reach_the_program() {
     command.args(["run", "a", "--", "printf", "%s"]).arg(OsStr::from_bytes(b"M\xfcller"));
     assert_eq!(run(command).await.stdout, b"M\xfcller");
 
+    // A message shows only the part of a path that exists.
+    let folder = cluster.servers[0].directory();
+    std::fs::create_dir(folder.join(OsStr::from_bytes(b"M\xfcller.toml"))).expect("a new folder");
     let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));
-    command.arg(OsStr::from_bytes(b"--config=/M\xfcller.toml")).arg("status");
+    command.current_dir(folder).arg(OsStr::from_bytes(b"--config=M\xfcller.toml")).arg("status");
     let output = run(command).await;
     let error = String::from_utf8(output.stderr).expect("UTF-8");
     assert!(output.status.code() == Some(125) && error.contains("ller.toml cannot be read"), "{error}");
@@ -183,6 +194,7 @@ async fn frequent_renewal_applies_to_the_command() {
 fn with_renewal(cluster: &Cluster, renewal: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
     command.env("REDLOCK_NODES", cluster.addresses().join(",")).env("REDLOCK_RENEWAL", renewal);
+    command.env("REDLOCK_RESTART_PROTECTION", "off");
     command.env("REDLOCK_TTL", TTL).env("REDLOCK_MAX_TTL", TTL).stdin(Stdio::null()).kill_on_drop(true);
     command
 }

@@ -4,7 +4,6 @@ use harness::{Cluster, until};
 use rustix::process::Signal;
 
 use super::processes::Holder;
-use super::recipes::recipe;
 
 /// Logs its signals in the file `$1`.
 const TASK: &str = r#"for s in TERM INT; do trap "echo $s >>$1" $s; done; echo $$ >$1.id; : >$1
@@ -109,21 +108,4 @@ async fn step_under_timeout_gets_term_while_its_script_runs() {
     let holder = Holder::start(&cluster, "run job", "sh", "trap : TERM; timeout 100 sh work; exit").await;
     holder.signal(Signal::TERM);
     until("the step gets TERM", async || holder.has("term")).await;
-}
-
-#[tokio::test]
-async fn documented_job_control_stops_the_step_and_keeps_the_service() {
-    let cluster = Cluster::start(1).await;
-    let service = "echo $$ >service.new; mv service.new service.id; while [ -e work ]; do sleep 0.2; done";
-    std::fs::write(cluster.servers[0].directory().join("service"), service).expect("a file");
-    let lines = ["trap 'kill ", "setsid ./service", "./step &"].map(recipe).join("\n");
-    let script = format!("set -m; cp work step; chmod +x step service\n{lines}");
-    let mut holder = Holder::start(&cluster, "run job --grace 100s", "bash", &script).await;
-    until("the service runs", async || holder.has("service.id")).await;
-    holder.signal(Signal::TERM);
-    until("the step gets TERM", async || holder.has("term")).await;
-    assert!(holder.runs("first"));
-    holder.let_worker_finish();
-    assert_eq!(holder.exit_code().await, Some(1));
-    assert!(holder.has("finished") && holder.runs("service.id"));
 }

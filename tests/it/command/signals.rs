@@ -10,6 +10,7 @@ use harness::{Cluster, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{SHELLS, bash, group_of_program, on_thread, output_of, path_with_sh, redlock, run};
+use crate::common::reserved_mutex;
 
 /// The server has set the key, and its reply is still on the way.
 #[tokio::test]
@@ -26,13 +27,14 @@ async fn standby_that_is_signalled_as_it_wins_leaves_no_key() {
     let left = join_all(kinds.map(async |(arguments, key, signal)| {
         let cluster = Cluster::start(1).await;
         let server = &cluster.servers[0];
-        // While the new server cannot vote, each attempt is rolled back at once.
-        assert_eq!(run(&cluster, &["run", "first", "--", "true"]).await.0, 0);
         let proxy = Proxy::before(server.port()).await;
         proxy.delay([Direction::ToClient], Duration::from_millis(500));
         let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));
         command.env("REDLOCK_NODES", proxy.address());
-        command.env("REDLOCK_TTL", "100s").env("REDLOCK_MAX_TTL", "100s");
+        command
+            .env("REDLOCK_TTL", "100s")
+            .env("REDLOCK_MAX_TTL", "100s")
+            .env("REDLOCK_RESTART_PROTECTION", "off");
         command.args(arguments.split(' ')).args(["--", "sleep", "60"]);
         let command = command.spawn().expect("started");
         until(arguments, async || server.value(key).await.is_some()).await;
@@ -88,7 +90,7 @@ async fn signalled_waiter_reports_the_signal_with_any_sh() {
 async fn job_that_is_signalled_behind_an_earlier_run_frees_its_slot() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
-    let _earlier = cluster.redlock().await.mutex("once:a").await.expect("free");
+    let _earlier = reserved_mutex(&cluster.redlock().await, "once:a").await.expect("free");
     let mut command = redlock(&cluster);
     command.args(["once", "a", "--slot", "2", "--no-overlap", "--wait", "--", "true"]);
     let command = command.spawn().expect("started");
@@ -100,8 +102,10 @@ async fn job_that_is_signalled_behind_an_earlier_run_frees_its_slot() {
 
 /// Starts a job whose program exits with `code` at a signal.
 async fn start_job(cluster: &Cluster, options: &[&str], code: &str) -> Child {
-    const PROGRAM: &str = "trap 'exit $0' TERM INT HUP; echo $$; while :; do sleep 0.01; done";
+    const PROGRAM: &str = "trap 'exit $0' TERM INT HUP QUIT USR1; echo $$; while :; do sleep 0.01; done";
     let mut command = redlock(cluster);
+    // QUIT can leave a core dump.
+    command.current_dir(cluster.servers[0].directory());
     command.arg("once").args(options).args(["--", "sh", "-c", PROGRAM, code]);
     let mut command = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
     group_of_program(&mut command).await;
@@ -121,13 +125,11 @@ async fn follow_advice(cluster: &Cluster, message: &[u8]) -> bool {
 async fn job_recorded_after_a_signal_names_its_release_command() {
     let cluster = Cluster::start(1).await;
     let seconds = || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
-    for (options, signal, code, is_told) in [
-        (&["50% a:b", "--slot", "v'1"][..], Signal::TERM, "0", true),
-        (&["b", "--every", "1d", "--no-overlap"], Signal::INT, "0", true),
-        (&["c", "--every", "1s"], Signal::TERM, "0", true),
-        (&["d", "--slot", "1", "--at-most-once"], Signal::TERM, "1", true),
-        (&["e", "--slot", "1"], Signal::TERM, "1", false),
-        (&["f", "--slot", "1"], Signal::HUP, "0", false),
+    for (options, signal, code) in [
+        (&["50% a:b", "--slot", "v'1", "--forward-to=program"][..], Signal::TERM, "0"),
+        (&["b", "--every", "1d", "--no-overlap", "--forward-to=program"], Signal::INT, "0"),
+        (&["c", "--every", "1s", "--forward-to=program"], Signal::TERM, "0"),
+        (&["d", "--slot", "1", "--at-most-once"], Signal::TERM, "1"),
     ] {
         let command = start_job(&cluster, options, code).await;
         if options.contains(&"1s") {
@@ -137,16 +139,37 @@ async fn job_recorded_after_a_signal_names_its_release_command() {
         kill_process(Pid::from_child(&command), signal).expect("it runs");
         let output = output_of(command).await;
         assert_eq!(output.status.code(), code.parse().ok(), "{options:?}");
-        assert_eq!(follow_advice(&cluster, &output.stderr).await, is_told, "{options:?}: {output:?}");
+        assert!(follow_advice(&cluster, &output.stderr).await, "{options:?}: {output:?}");
     }
-    // The documented way to stop without a record.
-    assert_eq!(run(&cluster, &["once", "e", "--slot", "1", "--", "echo", "ran"]).await.1, "ran\n");
+}
+
+#[tokio::test]
+async fn job_that_is_asked_to_stop_is_not_recorded() {
+    let cluster = Cluster::start(1).await;
+    for (signal, code, expected) in [
+        (Signal::TERM, "0", 124),
+        (Signal::INT, "0", 124),
+        (Signal::HUP, "0", 124),
+        (Signal::QUIT, "0", 124),
+        (Signal::TERM, "1", 1),
+        // It asks for no stop.
+        (Signal::USR1, "0", 0),
+    ] {
+        let slot = format!("{}-{code}", signal.as_raw());
+        let command = start_job(&cluster, &["a", "--slot", &slot], code).await;
+        kill_process(Pid::from_child(&command), signal).expect("it runs");
+        let output = output_of(command).await;
+        let is_told = String::from_utf8_lossy(&output.stderr).contains("the job is not recorded as done");
+        assert_eq!((output.status.code(), is_told), (Some(expected), expected != 0), "{output:?}");
+        let (_, again, _) = run(&cluster, &["once", "a", "--slot", &slot, "--", "echo", "ran"]).await;
+        assert_eq!(again == "ran\n", expected != 0, "{slot}");
+    }
 }
 
 #[tokio::test]
 async fn release_command_in_a_message_uses_the_same_settings_file() {
     let (cluster, default) = tokio::join!(Cluster::start(1), Cluster::start(1));
-    let command = start_job(&cluster, &["a", "--slot", "1"], "0").await;
+    let command = start_job(&cluster, &["a", "--slot", "1", "--at-most-once"], "0").await;
     kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
     assert!(follow_advice(&default, &output_of(command).await.stderr).await);
 }
@@ -176,4 +199,15 @@ async fn program_that_ignores_term_is_killed_after_the_grace_period() {
         let ended = on_thread(move || command.wait()).await;
         assert_eq!(ended.expect("started").code(), Some(code), "{kinds:?}, {grace}");
     }
+}
+
+#[tokio::test]
+async fn job_without_a_lock_says_why_it_exits_with_124() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.servers[0].kill();
+    let command = start_job(&cluster, &["a", "--slot", "1", "--if-unreachable", "run"], "0").await;
+    kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
+    let output = output_of(command).await;
+    let is_told = String::from_utf8_lossy(&output.stderr).contains("was asked to stop");
+    assert_eq!((output.status.code(), is_told), (Some(124), true), "{output:?}");
 }

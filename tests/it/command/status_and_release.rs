@@ -8,6 +8,7 @@ use harness::{Cluster, promptly};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 
 use super::{on_thread, output_of, redlock, run};
+use crate::common::reserved_mutex;
 
 #[tokio::test]
 async fn finished_job_is_shown_and_runs_again_after_its_release() {
@@ -33,7 +34,7 @@ async fn finished_job_is_shown_and_runs_again_after_its_release() {
     assert!(code == 0 && output.contains("can run again"), "{output}");
     assert_eq!(run(&cluster, &job).await.1, "ran\n");
 
-    // The first released version writes neither the time nor its name.
+    // A record of data format 1 has neither a time nor a name.
     cluster.servers[0].set("redlock#done:old:1", "done").await;
     let (_, status, _) = run(&cluster, &["status", "once:old:1"]).await;
     assert!(status.starts_with("done\n"), "{status}");
@@ -69,6 +70,14 @@ async fn release_deletes_a_lock_and_status_shows_its_holder() {
     assert!(json.contains(r#""holder":"worker-1","is_locked":true"#), "{json}");
     let (_, json, _) = run(&cluster, &["status", "--json"]).await;
     assert!(json.contains(r#""can_vote":true"#), "{json}");
+    let status: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+    assert!(
+        status["voting"].is_u64() && status["majority"].is_u64() && status["findings"].is_array(),
+        "{json}"
+    );
+    for field in ["address", "server", "problem", "master", "ready_in_ms"] {
+        assert!(status["nodes"][0].get(field).is_some(), "{field}: {json}");
+    }
     let (code, _, error) = run(&cluster, &["release", "job"]).await;
     assert!(code == 125 && error.contains("--yes") && guard.is_valid(), "{error}");
     assert_eq!(run(&cluster, &["release", "job", "--yes"]).await.0, 0);
@@ -86,7 +95,7 @@ async fn lock_is_shown_and_released_without_info() {
     let _permit = client.semaphore("exports", 2).acquire().await.expect("free");
     server.type_in::<()>("ACL SETUSER default -info").await;
     // Longer than `connect` waits.
-    let settings = format!("nodes = {:?}\nmax_ttl = \"5s\"\nttl = \"5s\"\n", server.address());
+    let settings = format!("nodes = {:?}\nmax_ttl = \"16s\"\n", server.address());
     std::fs::write(server.directory().join("redlock.toml"), settings).expect("a file");
     join_all(["list", "status job", "status exports --at-most 2"].map(async |line| {
         let (code, output, error) = run(&cluster, &line.split(' ').collect::<Vec<_>>()).await;
@@ -129,7 +138,7 @@ async fn release_of_a_freed_lock_succeeds_and_deletes_the_record() {
 async fn release_of_a_freed_lock_succeeds_and_deletes_the_gate() {
     let cluster = Cluster::start(1).await;
     let client = cluster.builder().connect().await.expect("a node");
-    let gate = client.mutex("rwlock:job").metadata("write").acquire().await.expect("free");
+    let gate = reserved_mutex(&client, "rwlock:job").metadata("write").acquire().await.expect("free");
     cluster.servers[0].set("redlock:job", "stuck").await;
     let output = release_during(&cluster, "job", cluster.delete("redlock:job")).await;
     assert!(output.status.success(), "{output:?}");
@@ -151,8 +160,8 @@ async fn release_spares_a_successor_that_came_during_the_question() {
 async fn release_of_a_slot_names_the_shared_lock_and_keeps_it() {
     let cluster = Cluster::start(1).await;
     let client = cluster.redlock().await;
-    let _slot = client.mutex("once:import:may").acquire().await.expect("free");
-    let shared = client.mutex("once:import").acquire().await.expect("free");
+    let _slot = reserved_mutex(&client, "once:import:may").acquire().await.expect("free");
+    let shared = reserved_mutex(&client, "once:import").acquire().await.expect("free");
     let release = ["release", "once:import:may", "--yes"];
     for result in ["is deleted", "nothing to delete"] {
         let (code, output, _) = run(&cluster, &release).await;
@@ -174,7 +183,8 @@ async fn release_of_a_slot_fails_if_a_server_may_have_its_record() {
         error.contains("may have the record") && error.contains(&cluster.servers[2].address()),
         "{error}"
     );
-    let _run = cluster.redlock().await.mutex("once:backfill:v43").acquire().await.expect("a quorum");
+    let _run =
+        reserved_mutex(&cluster.redlock().await, "once:backfill:v43").acquire().await.expect("a quorum");
     let (code, output, error) = run(&cluster, &["release", "once:backfill:v43", "--yes"]).await;
     assert!(
         code == 0 && output.contains("is deleted") && error.contains("may have the record"),

@@ -12,6 +12,7 @@ use redlock_quorum::{AnyLock, Redlock};
 use tokio::task::spawn_blocking;
 
 use super::{on_thread, output_of, redlock, run, run_for};
+use crate::common::reserved_mutex;
 
 type Holder = fn(&Redlock) -> AnyLock;
 
@@ -41,7 +42,7 @@ async fn outage_behind_a_valid_holder_is_a_conflict() {
         (|client| client.rwlock("a").read().into(), "--write"),
         (|client| client.rwlock("a").write().into(), "--read"),
         // A writer that has its turn.
-        (|client| client.mutex("rwlock:a").metadata("write").into(), "--read"),
+        (|client| reserved_mutex(client, "rwlock:a").metadata("write").into(), "--read"),
     ];
     let ends = join_all(kinds.map(|(holder, options)| outage_behind(holder, LONG_TTL, options))).await;
     assert_eq!(ends, vec![(Some(7), String::new()); kinds.len()]);
@@ -66,7 +67,8 @@ async fn run_job(cluster: &Cluster, options: &str) -> (i32, String) {
 async fn with_temporary_refusals(cluster: &Cluster) -> Rewriter {
     let server = &cluster.servers[0];
     let service = Rewriter::before(server, &[("-NOPERM", "-BUSY")]).await;
-    let settings = format!("nodes = {:?}\nacquire_timeout = \"8s\"\n", service.address());
+    let settings =
+        format!("nodes = {:?}\nacquire_timeout = \"8s\"\nrestart_protection = \"off\"\n", service.address());
     std::fs::write(server.directory().join("redlock.toml"), settings).expect("a file");
     service
 }
@@ -89,7 +91,7 @@ async fn job_with_an_unreadable_record_runs_only_without_a_holder() {
     let ends = join_all(cases.map(async |(held, options, _)| {
         let cluster = Cluster::start(1).await;
         let _service = with_temporary_refusals(&cluster).await;
-        let _guard = cluster.redlock().await.mutex(held).await.expect("free");
+        let _guard = reserved_mutex(&cluster.redlock().await, held).await.expect("free");
         cluster.servers[0].type_in::<()>(FORBID_RECORDS).await;
         run_job(&cluster, options).await
     }));
@@ -100,7 +102,7 @@ async fn job_with_an_unreadable_record_runs_only_without_a_holder() {
 async fn unwritable_record_after_a_wait_for_a_holder_is_a_conflict() {
     let cluster = Cluster::start(1).await;
     let _service = with_temporary_refusals(&cluster).await;
-    let guard = cluster.redlock().await.mutex("once:a").await.expect("free");
+    let guard = reserved_mutex(&cluster.redlock().await, "once:a").await.expect("free");
     let (end, ()) = tokio::join!(run_job(&cluster, "--no-overlap --wait --at-most-once"), async {
         until("the command waits", async || cluster.servers[0].type_in("EXISTS redlock#wait:once:a").await)
             .await;
@@ -143,7 +145,9 @@ async fn program_waits_for_a_server_that_restarts() {
     let mut command = command.stdout(Stdio::piped()).spawn().expect("started");
     let mut messages = BufReader::new(command.stderr.take().expect("a pipe"));
     let mut first = String::new();
-    messages.read_line(&mut first).expect("a message");
+    while super::messages(first.as_bytes()).is_empty() {
+        assert!(messages.read_line(&mut first).expect("UTF-8") > 0, "{first}");
+    }
     assert!(first.contains("cannot reach"), "{first}");
     cluster.servers[0].restart_empty().await;
     let output =

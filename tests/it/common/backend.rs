@@ -199,7 +199,7 @@ impl Nodes {
 
     pub(crate) async fn delete_on(&self, node: usize, resource: &str) {
         match self {
-            Nodes::Memory { nodes, .. } => nodes.evict(node, resource),
+            Nodes::Memory { nodes, .. } => nodes.lose_on(node, resource),
             Nodes::Redis(cluster) => cluster.servers[node].delete(&format!("redlock:{resource}")).await,
         }
     }

@@ -10,13 +10,18 @@ use std::time::Duration;
 use futures::future::join_all;
 use harness::process::command_without_settings;
 use harness::proxy::Proxy;
-use harness::{Cluster, PROMPT, Server, promptly, soon, until, until_all_have_answered};
+use harness::{Cluster, PROMPT, Server, UnlessHeld, promptly, soon, until, until_all_have_answered};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Guard, Mutex, Redlock, RedlockBuilder, ReleaseError, Report};
 use tokio::runtime::{Builder, Runtime};
 
 pub(crate) const MINUTE: Duration = secs(60);
 pub(crate) const HOUR: Duration = secs(3_600);
+
+pub(crate) const RELEASE_SCRIPT: &str = concat!(
+    include_str!("../../../src/node/redis/scripts/pass_on.lua"),
+    include_str!("../../../src/node/redis/scripts/release.lua"),
+);
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -32,12 +37,18 @@ pub(crate) async fn connected(builder: RedlockBuilder) -> Redlock {
     promptly(builder.connect()).await.expect("a majority is reachable")
 }
 
+/// A mutex with the key of a job, a permit or a gate in the default namespace, whose name `mutex` refuses.
+/// Its release notifies no waiter of that lock.
+pub(crate) fn reserved_mutex(redlock: &Redlock, name: &str) -> Mutex {
+    redlock.namespace("").mutex(format!("redlock:{name}"))
+}
+
 pub(crate) async fn acquired(mutex: Mutex) -> Guard {
     promptly(mutex.acquire()).await.expect("the lock is free, and a majority answers")
 }
 
 pub(crate) async fn tried(mutex: Mutex) -> Option<Guard> {
-    promptly(mutex.try_acquire()).await.expect("a majority answers")
+    promptly(mutex.try_acquire()).await.unless_held().expect("a majority answers")
 }
 
 /// Waits until the lock is free, and acquires it. The keys of a former holder may have to expire first, and clients may have to
@@ -114,9 +125,10 @@ pub(crate) async fn all_executed(redlock: &Redlock) {
 }
 
 /// Connects to all nodes, for a test that counts commands exactly. With the default `node_timeout`, a server that stalls on a busy
-/// machine gets a second connection, whose commands would be counted, too.
+/// machine gets a second connection, whose commands would be counted, too. With its own thread, timing would decide which commands
+/// share a batch.
 pub(crate) async fn counted_client(builder: RedlockBuilder) -> Redlock {
-    let redlock = connected(builder.node_timeout(PROMPT)).await;
+    let redlock = connected(builder.node_timeout(PROMPT).own_thread(false)).await;
     all_executed(&redlock).await;
     redlock
 }

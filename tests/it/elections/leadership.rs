@@ -303,7 +303,7 @@ async fn address_as_a_name_is_read_back_beside_the_metadata() {
         let seen = looking(&nodes.redlock()).leader().await.expect("answered").expect("it leads");
         assert_eq!((seen.candidate(), seen.metadata()), (name, Some("rack:4")));
         assert_eq!(election.status().candidate(), name);
-        // Released versions split the value at the first colon after the name.
+        // In the stored value, the first colon after the name begins the metadata.
         let state = nodes.redlock().mutex("job").inspect().await.expect("answered");
         assert_eq!(&state.value().expect("held")[32..], format!(":{stored}:rack:4").as_bytes());
     }
@@ -333,7 +333,7 @@ async fn run_campaigns_again_after_proclaim_has_returned_lost() {
     let leading = candidate(&nodes.redlock(), "a").run(async |leader| {
         if terms.fetch_add(1, Ordering::Relaxed) == 0 {
             sleep(ms(500)).await;
-            (0..3).for_each(|node| nodes.evict(node, "job"));
+            (0..3).for_each(|node| nodes.lose_on(node, "job"));
         }
         leader.proclaim("ready").await
     });

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, SILENT, over, promptly, until};
+use harness::{Cluster, SILENT, UnlessHeld, over, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, Election, Leader, LeaderChange, ProclaimError, Redlock};
 use tokio::sync::watch;
@@ -144,7 +144,7 @@ async fn leadership_that_ends_before_it_is_published_is_not_returned() {
     drop(election.campaign().await.expect("elected"));
     nodes.delay(0, ms(100));
     let short = election.clone().lease(ms(10_000)).renew_deadline(ms(5_000)).hold_at_most(ms(5_050));
-    let result = short.try_campaign().await;
+    let result = short.try_campaign().await.unless_held();
     assert!(matches!(result, Err(AcquireError::TooLate(_))), "{result:?}");
     nodes.assert_nothing_left();
 
@@ -240,19 +240,25 @@ async fn lock_holder_without_an_election_is_not_a_leader() {
     let nodes = MemoryNodes::new(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let looks_on = looking(&theirs);
+    let is_no_leader = async || {
+        assert_eq!(looks_on.observe().expect("valid").changed().await, LeaderChange::NoLeader);
+        // On the nodes, this holder looks like a leader whose term they have refused.
+        assert!(matches!(looks_on.leader().await, Err(redlock_quorum::InspectError::TermMissing(_))));
+    };
     let guard = ours.mutex("job").acquire().await.expect("free");
-    assert_eq!(looks_on.leader().await.expect("answered"), None);
+    is_no_leader().await;
     drop(guard);
 
     // The record of a former leader is still there, but it does not belong to the next holder.
     elected(&candidate(&ours, "a")).await.resign().await.expect("still the leader");
     let guard = ours.fenced_mutex("job").acquire().await.expect("free");
-    assert_eq!(looks_on.leader().await.expect("answered"), None);
+    is_no_leader().await;
     drop(guard);
 
     nodes.hold("job", LEASE);
-    assert_eq!(looks_on.leader().await.expect("answered"), None);
+    is_no_leader().await;
     nodes.lose("job");
+    assert_eq!(looks_on.leader().await.expect("answered"), None);
     nodes.stop(0);
     nodes.stop(1);
     assert!(looks_on.leader().await.is_err(), "only one of three nodes answers");
@@ -342,4 +348,70 @@ async fn observer_with_the_longest_poll_interval_does_not_panic() {
     }
     let _leadership = election.campaign().await.expect("no other candidate");
     assert!(matches!(promptly(observer.changed()).await, LeaderChange::Leader(_)));
+}
+
+#[tokio::test]
+async fn observers_of_one_client_share_their_polls() {
+    const OBSERVERS: u64 = 200;
+    let cluster = Cluster::start(1).await;
+    let client = async || connected(cluster.builder().ttl(HOUR).max_ttl(HOUR)).await;
+    let leadership = promptly(client().await.election("job").campaign()).await.expect("elected");
+    let election = client().await.election("job").poll_interval(ms(100));
+    let followers: Vec<_> = (0..OBSERVERS).map(|_| Follower::start(&election)).collect();
+    let all_see = async |text: &str| {
+        let has_seen = |follower: &Follower| follower.0.borrow().contains(text);
+        until("the same news for all", async || followers.iter().all(has_seen)).await;
+    };
+    promptly(leadership.proclaim("first")).await.expect("it leads");
+    all_see("first").await;
+    let scripts = async || cluster.servers[0].calls("evalsha").await;
+    let (before, start) = (scripts().await, Instant::now());
+    until("five polls", async || scripts().await >= before + 5).await;
+    promptly(leadership.proclaim("second")).await.expect("it leads");
+    all_see("second").await;
+    let (count, intervals) = (scripts().await - before, start.elapsed().as_millis() as u64 / 100);
+    assert!(count <= 2 * intervals + 10, "{count} scripts in {intervals} intervals");
+}
+
+/// These nodes report no changes, so only the age of a poll shows that it is outdated.
+#[tokio::test(start_paused = true)]
+async fn observer_uses_no_old_poll_of_another_one() {
+    let nodes = MemoryNodes::new(3);
+    let election = nodes.redlock().election("job");
+    let [mut early, mut other] = [(); 2].map(|()| election.observe().expect("valid"));
+    let first = nodes.redlock().election("job").campaign().await.expect("elected");
+    assert!(matches!(early.changed().await, LeaderChange::Leader(_)));
+    first.proclaim("old").await.expect("it leads");
+    assert!(matches!(other.changed().await, LeaderChange::Leader(leader) if leader.proclaimed() == "old"));
+    first.proclaim("new").await.expect("it leads");
+    let mut late = election.observe().expect("valid");
+    assert!(matches!(late.changed().await, LeaderChange::Leader(leader) if leader.proclaimed() == "new"));
+    first.proclaim("newest").await.expect("it leads");
+    sleep(secs(2)).await;
+    assert!(matches!(early.changed().await, LeaderChange::Leader(leader) if leader.proclaimed() == "newest"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn observer_that_is_not_polled_delays_no_other_one() {
+    let nodes = MemoryNodes::new(3);
+    let election = nodes.redlock().election("job");
+    let [mut stuck, mut other] = [(); 2].map(|()| election.observe().expect("valid"));
+    assert_eq!(other.changed().await, LeaderChange::NoLeader);
+    let _leadership = nodes.redlock().election("job").campaign().await.expect("elected");
+    (0..3).for_each(|node| nodes.delay(node, ms(20)));
+    let mut asking = Box::pin(stuck.changed());
+    assert!(futures::poll!(&mut asking).is_pending());
+    let change = timeout(ms(100), other.changed()).await.expect("in time");
+    assert!(matches!(change, LeaderChange::Leader(_)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn woken_observer_uses_no_earlier_poll_of_another_one() {
+    let election = MemoryNodes::new(3).redlock().election("job");
+    let leadership = election.campaign().await.expect("elected");
+    let [mut woken, mut other] = [(); 2].map(|()| election.observe().expect("valid"));
+    assert_eq!(woken.changed().await, other.changed().await);
+    leadership.proclaim("new").await.expect("it leads");
+    let change = timeout(ms(100), woken.changed()).await.expect("before its next poll");
+    assert_eq!(leader(change).proclaimed(), "new");
 }

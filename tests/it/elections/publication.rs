@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use harness::{Cluster, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
-use redlock_quorum::{Election, FencingToken, ProclaimError, Redlock};
+use redlock_quorum::{Election, FencingToken, InspectError, LeaderChange, ProclaimError, Redlock};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{HOUR, connected, ms, reset_stats, secs};
@@ -16,7 +16,10 @@ async fn client(nodes: &MemoryNodes) -> Redlock {
 }
 
 async fn published(election: &Election) -> Option<(FencingToken, String)> {
-    let leader = election.leader().await.expect("a quorum")?;
+    // `leader` would wait for a missing term.
+    let LeaderChange::Leader(leader) = election.observe().expect("valid").changed().await else {
+        return None;
+    };
     Some((leader.term(), leader.proclaimed().to_owned()))
 }
 
@@ -27,8 +30,6 @@ enum Outage {
     Partitioned,
 }
 
-/// The stored term can expire a third of a lease before the lock.
-///
 /// Guarantee: Known leader
 #[tokio::test(start_paused = true)]
 async fn leader_that_survives_an_outage_is_known_within_a_second() {
@@ -133,4 +134,51 @@ async fn refused_publication_is_repeated_once_a_second_until_stored() {
     // A publication would be an event, but its absence is none.
     sleep(secs(3)).await;
     assert_eq!(scripts().await, 0);
+}
+
+#[tokio::test]
+async fn leader_whose_term_a_full_server_refuses_is_an_error() {
+    let cluster = Cluster::start(1).await;
+    let (server, election) = (&cluster.servers[0], cluster.redlock().await.election("job"));
+    let leadership = promptly(election.campaign()).await.expect("no other candidate");
+    server.type_in::<()>("CONFIG SET maxmemory-policy noeviction maxmemory 1").await;
+    // As when it expires.
+    server.delete("redlock#leader:job").await;
+    let error = promptly(election.leader()).await.expect_err("the lock is held");
+    assert!(matches!(error, InspectError::TermMissing(_)), "{error}");
+    assert!(error.to_string().contains("out of memory") && leadership.is_leader(), "{error}");
+    promptly(leadership.resign()).await.expect("still the leader");
+    assert_eq!(promptly(election.leader()).await.expect("a quorum"), None);
+}
+
+/// Between its keys and its term, a winner looks like one whose term was refused.
+#[tokio::test(start_paused = true)]
+async fn question_during_a_campaign_is_no_error() {
+    for millis in 0..100 {
+        let nodes = MemoryNodes::new(3);
+        let (candidate, asker) = (client(&nodes).await.election("job"), client(&nodes).await.election("job"));
+        (0..3).for_each(|node| nodes.delay(node, ms(10)));
+        let asked = async {
+            sleep(ms(millis)).await;
+            asker.leader().await
+        };
+        let (_leadership, leader) = tokio::join!(candidate.campaign(), asked);
+        assert!(leader.is_ok(), "{millis}: {leader:?}");
+    }
+}
+
+/// The last renewal of the lock can be a third of a lease later than the last publication.
+#[tokio::test(start_paused = true)]
+async fn question_after_the_death_of_a_leader_is_no_error() {
+    for tenths in 0..10 {
+        let nodes = MemoryNodes::new(3);
+        let (dying, asker) = (client(&nodes).await, client(&nodes).await.election("job"));
+        let election = dying.election("job").lease(secs(30)).retry(secs(1));
+        let _leadership = election.campaign().await.expect("elected");
+        sleep(secs(10) * tenths / 10).await;
+        nodes.partition(&dying, 0..3, Partition::CommandsLost);
+        while asker.leader().await.expect("the term outlasts the lock").is_some() {
+            sleep(ms(500)).await;
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Clients with new settings, before and after `reconfigure`. `servers/reconfigure.rs` has the whole procedures.
 
-use harness::{Cluster, LONG_TTL, promptly};
+use harness::{Cluster, LONG_TTL, UnlessHeld, promptly};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, AnyLock, Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep, timeout};
@@ -117,7 +117,7 @@ async fn campaign_that_waits_for_reconfigure_sends_few_commands() {
     let cluster = Cluster::start(3).await;
     cluster.redlock().await.bootstrap().await.expect("all servers run");
     let client = connected(cluster.builder().max_ttl(LONG_TTL * 2).wait_for_reconfigure()).await;
-    client.election("e").try_campaign().await.expect_err("other settings");
+    client.election("e").try_campaign().await.unless_held().expect_err("other settings");
     let start = Instant::now();
     reset_stats(&cluster).await;
     timeout(secs(5), client.election("e").campaign()).await.expect_err("it waits");
@@ -159,7 +159,7 @@ async fn diagnosis_reports_an_outage_only_if_a_try_fails() {
             let client = connected(new_settings(&nodes)).await;
             let diagnosis = client.diagnose().await;
             assert_eq!(diagnosis.voting_for_elections(), Some(0));
-            let fails = client.fenced_mutex("a").try_acquire().await.is_err();
+            let fails = client.fenced_mutex("a").try_acquire().await.unless_held().is_err();
             assert_eq!(fails, pause < secs(11), "{diagnosis}");
             assert_eq!(diagnosis.to_string().contains("no new ones are possible"), fails, "{diagnosis}");
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use harness::UnlessHeld;
 use redlock_quorum::testing::{MemoryNodes, Partition, Skew};
 use redlock_quorum::{FencingAfterDataLoss, FencingToken, Redlock};
 use tokio::time::{Instant, sleep, timeout};
@@ -29,7 +30,7 @@ fn with_other_settings(nodes: &MemoryNodes) -> Redlock {
 async fn capture(nodes: &MemoryNodes, node: usize) {
     let wrong = with_other_settings(nodes);
     nodes.partition(&wrong, (0..3).filter(|other| *other != node), Partition::CommandsLost);
-    wrong.fenced_mutex("a").try_acquire().await.expect_err("no majority");
+    wrong.fenced_mutex("a").try_acquire().await.unless_held().expect_err("no majority");
 }
 
 /// Guarantee: Stable leader
@@ -156,7 +157,7 @@ async fn captured_node_is_outvoted_and_waits_again() {
 async fn clocks_are_not_used_during_the_wait_of_an_outvoted_node() {
     let nodes = used_nodes(3).await;
     (0..3).for_each(|node| nodes.restart(node));
-    nodes.redlock().fenced_mutex("a").try_acquire().await.expect_err("the waits begin");
+    nodes.redlock().fenced_mutex("a").try_acquire().await.unless_held().expect_err("the waits begin");
     nodes.restart(0);
     capture(&nodes, 0).await;
     sleep(MINUTE).await;

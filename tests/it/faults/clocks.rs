@@ -19,7 +19,7 @@ async fn clocks_within_the_drift_never_expire_a_valid_lock() {
         (0..3).for_each(|node| nodes.skew(node, Skew::PartsPerMillion(rate)));
         let guard = nodes.redlock().mutex("a").renewal(Renewal::Never).acquire().await.expect("free");
         sleep(guard.remaining() - ms(1)).await;
-        assert_eq!((keys(&nodes), guard.is_valid()), (3, true), "{rate} millionths");
+        assert_eq!((keys(&nodes), guard.remaining()), (3, ms(1)), "{rate} millionths");
     }
 }
 
@@ -31,10 +31,10 @@ async fn clocks_beyond_the_drift_allow_two_holders() {
     nodes.skew(1, Skew::PartsPerMillion(1_000_000));
     let guard = ours.mutex("a").ttl(secs(2)).renewal(Renewal::Never).acquire().await.expect("free");
     sleep(ms(999)).await;
-    assert!(theirs.mutex("a").try_acquire().await.expect("answered").is_none());
+    assert!(theirs.mutex("a").try_acquire().await.is_err_and(|error| error.is_held()));
     sleep(ms(1)).await;
     assert_eq!(keys(&nodes), 1, "keys expire after half the time if the clock runs twice as fast");
-    let taken = theirs.mutex("a").try_acquire().await.expect("answered").expect("free on a majority");
+    let taken = theirs.mutex("a").try_acquire().await.expect("free on a majority");
     assert!(guard.is_valid() && taken.is_valid());
     drop((guard, taken));
 
@@ -45,7 +45,7 @@ async fn clocks_beyond_the_drift_allow_two_holders() {
     nodes.skew(1, Skew::Ahead(ms(1_999)));
     assert_eq!(keys(&nodes), 2);
     nodes.skew(1, Skew::Ahead(ms(1)));
-    assert!(theirs.mutex("a").try_acquire().await.expect("answered").is_some());
+    assert!(theirs.mutex("a").try_acquire().await.is_ok());
     assert!(guard.is_valid());
 }
 
@@ -58,11 +58,10 @@ async fn slow_clocks_only_delay_other_clients() {
     nodes.skew(1, Skew::PartsPerMillion(-1_000_000));
     sleep(secs(1)).await;
     assert_eq!(keys(&nodes), 2);
-    assert!(theirs.mutex("a").try_acquire().await.expect("answered").is_none());
+    assert!(theirs.mutex("a").try_acquire().await.is_err_and(|error| error.is_held()));
     sleep(secs(5)).await;
     assert_eq!(keys(&nodes), 1, "only the node with the stopped clock has the key");
-    let guard =
-        theirs.mutex("a").try_acquire().await.expect("answered").expect("two of three nodes are sufficient");
+    let guard = theirs.mutex("a").try_acquire().await.expect("two of three nodes are sufficient");
     assert_eq!(guard.acquire_report().granted(), 2);
     nodes.heal();
     sleep(secs(1)).await;

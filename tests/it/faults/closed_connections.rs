@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, over, promptly, until};
-use redlock_quorum::{AcquireError, AnyLock, Once};
+use harness::{Cluster, UnlessHeld, over, promptly, until};
+use redlock_quorum::{AcquireError, AnyLock, Once, Tried};
 use tokio::runtime::Runtime;
 
 use crate::common::{all_vote, connected, new_runtime, proxies_before, tried};
@@ -31,7 +31,7 @@ fn first_try_after_a_thaw_gets_each_kind_of_lock() {
                 servers.block_on(server.kill_clients());
             }
             let result = function.block_on(lock.try_run(async |_| ()));
-            assert!(matches!(result, Ok(Some(()))), "{nodes} nodes, {lock:?}: {result:?}");
+            assert!(matches!(result, Ok(Tried::Ran(()))), "{nodes} nodes, {lock:?}: {result:?}");
         }
 
         function.block_on(all_vote(&redlock));
@@ -68,7 +68,7 @@ async fn try_fails_at_once_if_the_reconnect_is_refused() {
     let redlock = connected(cluster.builder().connect_timeout(harness::PROMPT * 2)).await;
     cluster.servers[0].kill();
     for _ in 0..2 {
-        let result = promptly(redlock.mutex("a").try_acquire()).await;
+        let result = promptly(redlock.mutex("a").try_acquire()).await.unless_held();
         assert!(matches!(result, Err(AcquireError::NoQuorum(_))), "{result:?}");
     }
 }

@@ -6,7 +6,7 @@ use futures::future::join;
 use harness::pausable::PausableClient;
 use harness::proxy::{Direction, Proxy};
 use harness::rewriter::{CLOSE, Rewriter};
-use harness::{SHORT_TTL, Server, is_redis_6, over, promptly, until};
+use harness::{SHORT_TTL, Server, UnlessHeld, is_redis_6, over, promptly, until};
 use redlock_quorum::{AcquireError, Guard, NodeConfig, Redlock, RedlockBuilder, Severity};
 
 use super::data_loss::ON_A_VOLUME;
@@ -71,7 +71,7 @@ async fn rewrite_and_restart(server: &mut Server) {
 }
 
 async fn assert_waits(redlock: &Redlock, setting: &str) {
-    let attempt = promptly(redlock.mutex("job").try_acquire()).await;
+    let attempt = promptly(redlock.mutex("job").try_acquire()).await.unless_held();
     assert!(matches!(attempt, Err(AcquireError::NotReady { .. })), "{attempt:?}");
     let said = redlock.diagnose().await.to_string();
     assert!(
@@ -90,13 +90,13 @@ async fn server_that_cuts_its_file_gives_no_second_holder() {
     server.restart_with_its_data(&[]).await;
     assert_eq!(server.value("redlock:job").await, None);
 
-    let rival = connected(checking(server.address())).await;
+    let rival = checking(server.address()).connect_lazy().expect("valid settings");
     assert_waits(&rival, "aof-load-truncated is yes, not no").await;
     let _guard = acquired(rival.mutex("job").wait_forever()).await;
-    assert!(!holder.is_valid());
+    assert!(holder.remaining().is_zero());
 }
 
-/// Only newer versions of Redis have this setting. The others must vote at once.
+/// Only newer versions of Redis have this setting. The others keep the option.
 #[tokio::test]
 async fn server_that_may_cut_a_corrupt_tail_waits() {
     let mut server = Server::start_with(&ON_A_VOLUME).await;
@@ -104,10 +104,12 @@ async fn server_that_may_cut_a_corrupt_tail_waits() {
     server.restart_with_its_data(&[]).await;
     let setting = redis::cmd("CONFIG").arg(&["SET", "aof-load-corrupt-tail-max-size", "4096"]).clone();
     let has_setting = server.try_ask::<()>(&setting).await.is_ok();
-    let redlock = connected(checking(server.address())).await;
     if has_setting {
+        let redlock = checking(server.address()).connect_lazy().expect("valid settings");
         assert_waits(&redlock, "aof-load-corrupt-tail-max-size is 4096, not 0").await;
     } else {
+        let redlock = connected(checking(server.address())).await;
+        assert!(!redlock.diagnose().await.to_string().contains("appendfsync_always is ignored"));
         assert!(tried(redlock.mutex("job")).await.is_some());
     }
 }
@@ -127,7 +129,7 @@ async fn steps_for_a_running_server_give_no_second_holder() {
     rewrite_and_restart(&mut server).await;
 
     let rival = connected(checking(server.address())).await;
-    assert!(tried(rival.mutex("job")).await.is_some() && !holder.is_valid());
+    assert!(tried(rival.mutex("job")).await.is_some() && holder.remaining().is_zero());
     assert!(server.value("later").await.is_some());
     assert_eq!(rival.diagnose().await.findings(), []);
 }
@@ -142,7 +144,7 @@ async fn steps_for_a_stopped_server_give_no_second_holder() {
     server.restart_with_its_data(&["--aof-load-truncated", "yes"]).await;
     let rival = connected(trusting(&server)).await;
     let guard = acquired(rival.mutex("job").wait_forever()).await;
-    assert!(!holder.is_valid());
+    assert!(holder.remaining().is_zero());
 
     rewrite_and_restart(&mut server).await;
     assert!(tried(connected(checking(server.address())).await.mutex("job")).await.is_none());
@@ -223,4 +225,25 @@ async fn denied_config_get_gives_a_notice_and_no_wait() {
 
     let without_option = NodeConfig::new(server.address()).username("locks").password("secret");
     assert_eq!(connected(over([without_option])).await.diagnose().await.findings(), []);
+}
+
+/// Such a client cannot see whether the server has started with its data.
+///
+/// Guarantee: Restart protection
+#[tokio::test]
+async fn option_is_ignored_without_a_run_id() {
+    let mut server = Server::start_with(&ON_A_VOLUME).await;
+    let _guard = acquired(connected(checking(server.address())).await.mutex("first")).await;
+    // Makes the witness old, so that it causes no wait.
+    server.type_in::<()>("EXPIRE redlock#witness 3600").await;
+    server.restart_with_its_data(&[]).await;
+    server.type_in::<()>("ACL SETUSER locks -info").await;
+    let without_field = Rewriter::before(&server, &[("run_id:", "ran_id:")]).await;
+    for builder in [trusting(&server), checking(without_field.address())] {
+        let redlock = builder.connect_lazy().expect("valid settings");
+        let attempt = promptly(redlock.mutex("job").try_acquire()).await;
+        assert!(matches!(attempt, Err(AcquireError::NotReady { .. })), "{attempt:?}");
+        let said = redlock.diagnose().await.to_string();
+        assert!(said.contains("appendfsync_always is ignored: INFO is denied or has no run_id"), "{said}");
+    }
 }

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::Duration;
 
-use harness::{Cluster, LONG_TTL, SHORT_WAIT, promptly, until, until_all_have_answered};
+use harness::{Cluster, LONG_TTL, SHORT_WAIT, UnlessHeld, promptly, until, until_all_have_answered};
 use redlock_quorum::{AcquireError, Redlock, RedlockBuilder};
 
 use crate::common::{all_vote, type_into, until_all_grant};
@@ -81,25 +81,6 @@ async fn refused_at_once<T>(call: impl Future<Output = Result<T, AcquireError>>)
 }
 
 #[tokio::test]
-async fn evicting_server_refuses_tokens_and_elections_at_once() {
-    const REMEDY: &str = "set maxmemory-policy to noeviction";
-    let cluster =
-        Cluster::start_with(1, &["--maxmemory", "100mb", "--maxmemory-policy", "volatile-lru"]).await;
-    let redlock = cluster.redlock().await;
-    let mutex = redlock.fenced_mutex("job").wait_forever();
-    let election = redlock.election("scheduler");
-    for message in [
-        refused_at_once(mutex.acquire()).await,
-        refused_at_once(mutex.try_acquire()).await,
-        refused_at_once(election.campaign()).await,
-        refused_at_once(election.run(async |_leader| ())).await,
-    ] {
-        assert!(message.contains(REMEDY), "{message}");
-    }
-    drop(promptly(redlock.mutex("job").acquire()).await.expect("a lock without a fencing token"));
-}
-
-#[tokio::test]
 async fn permanent_refusal_fails_at_once_and_names_the_remedy() {
     for (cause, remedy) in [
         ("LPUSH redlock:job x", "delete the key"),
@@ -162,7 +143,7 @@ async fn held_lock_on_servers_out_of_memory_can_be_extended() {
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
     type_into(&cluster.servers, OUT_OF_MEMORY.begin).await;
     assert!(
-        promptly(redlock.mutex("other").try_acquire()).await.is_err(),
+        promptly(redlock.mutex("other").try_acquire()).await.unless_held().is_err(),
         "a server without memory has set a new key"
     );
     promptly(guard.extend(LONG_TTL)).await.expect("an existing key can be extended without more memory");
@@ -193,7 +174,7 @@ async fn key_of_another_type_is_a_foreign_lock_and_not_deleted() {
 
     type_into(&cluster.servers[1..], WRONG_TYPE.begin).await;
     assert!(
-        promptly(redlock.mutex("job").try_acquire()).await.is_err(),
+        promptly(redlock.mutex("job").try_acquire()).await.unless_held().is_err(),
         "all nodes have a key of another type"
     );
     for server in &cluster.servers {

@@ -2,8 +2,8 @@
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, over, promptly, until};
-use redlock_quorum::{AcquireError, AnyLock, Once, Redlock};
+use harness::{Cluster, UnlessHeld, over, promptly, until};
+use redlock_quorum::{AcquireError, AnyLock, Once, Redlock, Tried};
 
 use crate::common::{all_vote, connected, ms, proxies_before, released, tried};
 
@@ -38,7 +38,7 @@ async fn try_on_forgotten_connections_gets_each_kind_of_lock() {
             forget(&proxies);
             let lock = kind(&redlock);
             let result = promptly(lock.try_run(async |_| ())).await;
-            assert!(matches!(result, Ok(Some(()))), "{nodes} nodes, {lock:?}: {result:?}");
+            assert!(matches!(result, Ok(Tried::Ran(()))), "{nodes} nodes, {lock:?}: {result:?}");
         }))
         .await;
     }
@@ -83,7 +83,7 @@ async fn try_on_a_hung_server_makes_one_attempt() {
     let (redlock, proxies) = client_behind_proxies(&cluster).await;
     let sets = cluster.servers[0].calls("set").await;
     proxies[0].hold([Direction::ToClient]);
-    let result = promptly(redlock.mutex("a").try_acquire()).await;
+    let result = promptly(redlock.mutex("a").try_acquire()).await.unless_held();
     assert!(matches!(result, Err(AcquireError::NoQuorum(_))), "{result:?}");
     assert_eq!(cluster.servers[0].calls("set").await, sets + 1);
     cluster.assert_nothing_left().await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use harness::judge::Moment;
 use harness::process::Process;
-use harness::{Cluster, PROMPT, SHORT_TTL, over, promptly, soon, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, UnlessHeld, over, promptly, soon, until};
 use redlock_quorum::{LockHandle, Redlock, RedlockBuilder, RunError};
 use tokio::time::sleep;
 
@@ -82,7 +82,8 @@ fn beside_a_process_that_holds(
         let mut holder = Process::run(&mut command);
         let mut told = BufReader::new(holder.take_stdout()).lines().map(|line| line.expect("text"));
         assert!(told.any(|line| line == "holds"));
-        let held = promptly(redlock.mutex("job").try_acquire()).await.expect("all nodes answer");
+        let held =
+            promptly(redlock.mutex("job").try_acquire()).await.unless_held().expect("all nodes answer");
         assert!(held.is_none(), "acquired although the child process holds the lock");
         story(&cluster, &redlock, &mut holder, &mut told).await;
     });
@@ -102,7 +103,7 @@ fn hold_until_lost(nodes: &str) {
         });
         let lost = soon(PROMPT * 3, lost).await;
         println!("woke valid={}", valid.recv().expect("the thread reports its result"));
-        println!("run lost={}", matches!(lost, Err(RunError::Lost)));
+        println!("run lost={}", matches!(lost, Err(RunError::Lost(_))));
     });
 }
 
@@ -113,16 +114,16 @@ fn valid_when_time_has_passed(watch: &LockHandle) -> bool {
         std::thread::sleep(Duration::from_millis(1));
         let now = Moment::now();
         if now.since(before) > SHORT_TTL {
-            return watch.is_valid();
+            return !watch.remaining().is_zero();
         }
         before = now;
     }
 }
 
 #[tokio::test]
-async fn work_that_blocks_its_thread_past_the_ttl_is_lost() {
+async fn work_that_blocks_a_client_without_a_thread_is_lost() {
     let cluster = Cluster::start(3).await;
-    let (ours, theirs) = (cluster.redlock().await, cluster.builder());
+    let (ours, theirs) = (connected(cluster.builder().own_thread(false)).await, cluster.builder());
     // The rival has its own runtime, because this one will be blocked.
     let rival = |theirs: RedlockBuilder| {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -137,10 +138,10 @@ async fn work_that_blocks_its_thread_past_the_ttl_is_lost() {
     let ran = mutex.run(async |guard| {
         let rival = std::thread::spawn(move || rival(theirs));
         rival.join().expect("another client had the lock while this thread was blocked");
-        assert!(!guard.is_valid(), "the lock is valid after its end");
+        assert!(guard.remaining().is_zero(), "the lock is valid after its end");
         std::future::pending::<()>().await;
     });
-    assert!(matches!(soon(PROMPT * 4, ran).await, Err(RunError::Lost)));
+    assert!(matches!(soon(PROMPT * 4, ran).await, Err(RunError::Lost(_))));
     // The runtime of the rival ended before all its releases were sent.
     until("no key is left", async || cluster.ours().await.is_empty()).await;
 }

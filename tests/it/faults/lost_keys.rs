@@ -47,7 +47,7 @@ async fn lock_evicted_by_a_majority_is_lost_and_free_again() {
         server.evict_all().await;
     }
     promptly(guard.lost()).await;
-    assert!(!guard.is_valid());
+    assert!(guard.remaining().is_zero());
     for server in &cluster.servers[..2] {
         server.evict_no_more().await;
     }
@@ -67,7 +67,7 @@ async fn renewal_without_tracking_finds_a_deleted_lock() {
     until_key_on_nodes(&cluster, 3).await;
     cluster.delete(KEY).await;
     promptly(guard.lost()).await;
-    assert!(!guard.is_valid());
+    assert!(guard.remaining().is_zero());
     cluster.assert_nothing_left().await;
 }
 
@@ -99,9 +99,9 @@ async fn winner_with_a_bare_majority_survives_a_restart_before_its_first_renewal
     let nodes = MemoryNodes::new(3);
     // The key of a competitor, which rolls it back.
     nodes.hold("a", Duration::from_secs(60));
-    (0..2).for_each(|node| nodes.evict(node, "a"));
+    (0..2).for_each(|node| nodes.lose_on(node, "a"));
     let guard = nodes.redlock().mutex("a").acquire().await.expect("two of three");
-    nodes.evict(2, "a");
+    nodes.lose_on(2, "a");
     tokio::time::sleep(Duration::from_millis(100)).await;
     nodes.restart_empty(0);
     let lost = tokio::time::timeout(Duration::from_secs(60), guard.lost()).await;

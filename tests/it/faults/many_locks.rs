@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::judge::Moment;
-use harness::{Cluster, PROMPT, SHORT_TTL, Server, promptly, soon, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, Server, UnlessHeld, promptly, soon, until};
 use redlock_quorum::{AcquireError, Guard, Redlock, RestartProtection};
 use tokio::time::sleep;
 
-use crate::common::all_vote;
+use crate::common::{HOUR, acquired, all_vote, connected};
 
 const LOCKS: usize = 1_000;
 
@@ -38,13 +38,13 @@ async fn has_all_keys(server: &Server, guards: &[Guard]) {
     until("every key", async || {
         // The key of a lost lock never returns, and a timeout would hide that cause.
         assert_all_held(guards, "while the keys were restored");
-        server.keys().await.len() == LOCKS
+        server.type_in::<Vec<String>>("KEYS redlock:*").await.len() == LOCKS
     })
     .await;
 }
 
 fn assert_all_held(guards: &[Guard], when: &str) {
-    let lost: Vec<&Guard> = guards.iter().filter(|guard| !guard.is_valid()).collect();
+    let lost: Vec<&Guard> = guards.iter().filter(|guard| guard.remaining().is_zero()).collect();
     if let Some(first) = lost.first() {
         panic!(
             "{} lost {when}, the first as {:?}: {:#}",
@@ -76,7 +76,10 @@ async fn rolling_restart_loses_none_of_a_thousand_locks() {
     }
     // The renewals have set the keys on each node again. These keys must protect the locks like the original ones.
     for number in (0..LOCKS).step_by(LOCKS / 20) {
-        let tried = promptly(theirs.mutex(number.to_string()).try_acquire()).await.expect("all nodes answer");
+        let tried = promptly(theirs.mutex(number.to_string()).try_acquire())
+            .await
+            .unless_held()
+            .expect("all nodes answer");
         assert!(tried.is_none(), "{number} has two holders");
     }
     for hundred in guards.chunks(100) {
@@ -88,6 +91,28 @@ async fn rolling_restart_loses_none_of_a_thousand_locks() {
     }
     assert!(released.iter().all(Result::is_ok), "{released:?}");
     cluster.assert_nothing_left().await;
+}
+
+/// With an hour as the ttl, only the reconnect causes commands.
+#[tokio::test]
+async fn reconnect_checks_all_locks_in_batches() {
+    let mut cluster = Cluster::start(3).await;
+    let (redlock, mut guards) = (connected(cluster.builder().ttl(HOUR).max_ttl(HOUR)).await, Vec::new());
+    for number in 0..LOCKS {
+        guards.push(acquired(redlock.mutex(number.to_string())).await);
+        // Each lock gets another end of its validity.
+        sleep(Duration::from_millis(1)).await;
+    }
+    let is_watched = async |server: &Server| {
+        server.info("stats", "tracking_total_keys").await.parse::<usize>().expect("a number") >= LOCKS
+    };
+    until("all keys are watched", async || is_watched(&cluster.servers[0]).await).await;
+    let before = cluster.servers[0].calls("evalsha").await;
+    cluster.servers[2].kill();
+    cluster.servers[2].restart_empty().await;
+    has_all_keys(&cluster.servers[2], &guards).await;
+    let scripts = cluster.servers[0].calls("evalsha").await - before;
+    assert!(scripts < LOCKS as u64 / 2, "{scripts} scripts");
 }
 
 /// Guarantee: Reported loss
@@ -109,7 +134,7 @@ async fn stopped_majority_reports_a_thousand_lost_locks() {
         tokio::spawn(async move {
             watch.lost().await;
             let late = Moment::now().since(end);
-            assert!(late.is_zero() || !watch.is_valid(), "the lock is still valid after its end");
+            assert!(late.is_zero() || watch.remaining().is_zero(), "the lock is still valid after its end");
             late
         })
     });
@@ -119,10 +144,10 @@ async fn stopped_majority_reports_a_thousand_lost_locks() {
     let worst = lateness.iter().max().copied().unwrap_or_default();
     println!("{LOCKS} losses, {late} of them told after the end, at worst {worst:?} after it");
 
-    let tried = promptly(theirs.mutex("0").try_acquire()).await;
+    let tried = promptly(theirs.mutex("0").try_acquire()).await.unless_held();
     assert!(matches!(tried, Err(AcquireError::NoQuorum(_))), "{tried:?}");
     cluster.servers[..2].iter_mut().for_each(Server::cont);
-    assert!(guards.iter().all(|guard| !guard.is_valid()), "late answers made a lock valid again");
+    assert!(guards.iter().all(|guard| guard.remaining().is_zero()), "late answers made a lock valid again");
     drop(guards);
     // The nodes still have to execute thousands of older commands, and then the releases.
     until("no key is left", async || cluster.ours().await.is_empty()).await;

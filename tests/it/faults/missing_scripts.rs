@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, Server, promptly, renewed, until};
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, Server, UnlessHeld, promptly, renewed, until};
 use redlock_quorum::RestartProtection::Off;
 use redlock_quorum::{
     AcquireError, Guard, Inspection, Mutex, Once, OnceJob, Redlock, Renewal, RunError, Skipped,
 };
 use tokio::time::sleep;
 
-use crate::common::{acquired, ms, reset_stats, type_into};
+use crate::common::{RELEASE_SCRIPT, acquired, ms, reserved_mutex, reset_stats, type_into};
 
 const NODES: usize = 3;
 
@@ -87,7 +87,9 @@ struct Scene<'a> {
 /// Returns the result as text. Afterwards no key may be left, and the servers that lost their scripts must have received them
 /// again.
 async fn outcome_of(cluster: &Cluster, point: Before, forgetful: usize) -> String {
-    let scene = Scene { cluster, forgetful, mine: cluster.redlock().await, other: cluster.redlock().await };
+    // Some points lie between two polls of a call, and the client's own thread would pass them meanwhile.
+    let mine = cluster.builder().own_thread(false).connect().await.expect("all nodes are reachable");
+    let scene = Scene { cluster, forgetful, mine, other: cluster.redlock().await };
     reset_stats(cluster).await;
     let outcome = scene.play(point).await;
     scene.until_scripts_came_in_full(point).await;
@@ -102,7 +104,7 @@ impl Scene<'_> {
             Before::TheLookAtAHolder => {
                 let held = self.held(&self.other.mutex("job")).await;
                 self.forget().await;
-                let tried = promptly(mutex.try_acquire()).await.expect("an answer");
+                let tried = promptly(mutex.try_acquire()).await.unless_held().expect("an answer");
                 format!("tried: {} then {}", outcome_of_try(tried).await, released(held).await)
             }
             Before::TheNextLookOfOneWhoWaits => {
@@ -158,7 +160,8 @@ impl Scene<'_> {
                 let guard = self.held(&mutex.hold_at_least(SHORT_TTL)).await;
                 self.forget().await;
                 let outcome = released(guard).await;
-                let tried = promptly(self.other.mutex("job").try_acquire()).await.expect("an answer");
+                let tried =
+                    promptly(self.other.mutex("job").try_acquire()).await.unless_held().expect("an answer");
                 format!("{outcome}, and tried: {}", outcome_of_try(tried).await)
             }
             Before::TheDropOfAGuard => {
@@ -262,7 +265,7 @@ fn in_words(seen: &Inspection) -> String {
 
 const SCRIPTS_OF_A_JOB: [&str; 3] = [
     include_str!("../../../src/node/redis/scripts/extend.lua"),
-    include_str!("../../../src/node/redis/scripts/release.lua"),
+    RELEASE_SCRIPT,
     include_str!("../../../src/node/redis/scripts/inspect.lua"),
 ];
 
@@ -318,7 +321,7 @@ async fn job_whose_script_is_lost_while_it_waits_does_not_start() {
     let cluster = without_eval(1).await;
     let server = &cluster.servers[0];
     let loader = harness::over(cluster.addresses()).connect().await.expect("a running server");
-    let earlier_run = promptly(loader.mutex("once:bill").acquire()).await.expect("free");
+    let earlier_run = promptly(reserved_mutex(&loader, "once:bill").acquire()).await.expect("free");
     let job = cluster.redlock().await.once("bill").slot("v1").no_overlap().wait();
     tokio::join!(assert_refused(job), async {
         until("a waiting job", async || server.keys().await.iter().any(|key| key.contains("#wait:"))).await;
@@ -451,7 +454,8 @@ async fn script_reported_missing_each_time_is_not_sent_forever() {
         .restart_protection(Off)
         .ttl(PROMPT * 4)
         .max_ttl(PROMPT * 4)
-        .node_timeout(PROMPT);
+        .node_timeout(PROMPT)
+        .own_thread(false);
     let redlock = promptly(builder.connect()).await.expect("the server answers");
     for (locks, most) in [(1, 2), (8, 2 + 8)] {
         let guards = join_all((0..locks).map(|job| acquired(redlock.mutex(format!("job-{job}"))))).await;

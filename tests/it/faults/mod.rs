@@ -19,3 +19,4 @@ mod remote_servers;
 mod restart_protection;
 mod slow_nodes;
 mod unavailable_nodes;
+mod witness;

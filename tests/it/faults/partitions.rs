@@ -7,7 +7,8 @@ use harness::hosts::Host;
 use harness::proxy::{Direction, Proxy};
 use harness::storm::seed;
 use harness::{
-    Cluster, LONG_TTL, PROMPT, SHORT_TTL, SHORT_WAIT, Server, over, promptly, renewed, soon, until,
+    Cluster, LONG_TTL, PROMPT, SHORT_TTL, SHORT_WAIT, Server, UnlessHeld, over, promptly, renewed, soon,
+    until,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -63,7 +64,7 @@ async fn isolated_client_loses_the_lock_and_another_acquires_it(backend: Backend
             "{:?}",
             start.elapsed()
         );
-        assert!(next.is_valid() && !guard.is_valid());
+        assert!(next.is_valid() && guard.remaining().is_zero());
         promptly(guard.lost()).await;
 
         // The delayed commands and the pending releases arrive now. They neither bring the lost lock back, nor change the new one.
@@ -103,7 +104,7 @@ async fn grant_with_a_lost_reply_is_rolled_back(backend: Backend) {
     let nodes = backend.start(3).await;
     let ((ours, network), theirs) = (nodes.remote_client().await, nodes.redlock().await);
     network.partition(0..2, Partition::AnswersLost);
-    let result = promptly(ours.mutex("a").try_acquire()).await;
+    let result = promptly(ours.mutex("a").try_acquire()).await.unless_held();
     assert!(matches!(result, Err(AcquireError::NoQuorum(_))), "{result:?}");
     nodes.assert_nothing_left().await;
     let next = acquired(theirs.mutex("a")).await;
@@ -228,7 +229,7 @@ async fn unplugged_hosts_are_missing_votes_and_end_the_lock() {
     assert!(guard.is_valid(), "lost although only one of three hosts is unplugged");
     hosts[1].pull();
     promptly(guard.lost()).await;
-    let tried = promptly(redlock.mutex("job").try_acquire()).await;
+    let tried = promptly(redlock.mutex("job").try_acquire()).await.unless_held();
     assert!(!matches!(tried, Ok(Some(_))), "one of three is no majority: {tried:?}");
     hosts.iter().for_each(Host::plug_in);
     drop(guard);
@@ -238,7 +239,7 @@ async fn unplugged_hosts_are_missing_votes_and_end_the_lock() {
     for silence in [Host::mute, Host::deafen] {
         in_the_end(redlock.mutex("job")).await.release().await.expect("held");
         hosts[..2].iter().for_each(silence);
-        let tried = promptly(redlock.mutex("job").ttl(LONG_TTL).try_acquire()).await;
+        let tried = promptly(redlock.mutex("job").ttl(LONG_TTL).try_acquire()).await.unless_held();
         assert!(matches!(tried, Err(AcquireError::NoQuorum(_))), "{tried:?}");
         hosts.iter().for_each(Host::stop_packet_loss);
         released(in_the_end(redlock.mutex("job")).await).await.expect("the lock was held");

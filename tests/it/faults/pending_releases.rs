@@ -196,7 +196,12 @@ async fn many_refused_releases_are_repeated_at_a_limited_rate() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     let node_timeout = Duration::from_millis(200);
-    let redlock = as_default_user(&cluster).node_timeout(node_timeout).connect().await.expect("a node");
+    let redlock = as_default_user(&cluster)
+        .node_timeout(node_timeout)
+        .own_thread(false)
+        .connect()
+        .await
+        .expect("a node");
     let mut guards = Vec::new();
     // Acquire the locks in groups, because the server could not answer 2000 calls within the node timeout.
     while guards.len() < 2_000 {

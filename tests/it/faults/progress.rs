@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AnyLock, Once, Redlock};
+use redlock_quorum::{AnyLock, Once, Redlock, Tried};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{in_paused_time, ms, secs, seeds};
@@ -41,7 +41,7 @@ impl Kind {
         match self {
             Kind::Lock(name, lock) if waits => lock(client, name).run(|_| sleep(length)).await.is_ok(),
             Kind::Lock(name, lock) => {
-                matches!(lock(client, name).try_run(|_| sleep(length)).await, Ok(Some(())))
+                matches!(lock(client, name).try_run(|_| sleep(length)).await, Ok(Tried::Ran(())))
             }
             Kind::Job => {
                 // It fails, so that it can run again.

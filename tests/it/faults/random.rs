@@ -49,7 +49,7 @@ impl Counter {
             });
             match run.await {
                 Ok(()) => made += 1,
-                Err(RunError::Lost) => self.lost.set(self.lost.get() + 1),
+                Err(RunError::Lost(_)) => self.lost.set(self.lost.get() + 1),
                 Err(error) => panic!("a majority works: {error:#}"),
             }
         }
@@ -57,7 +57,7 @@ impl Counter {
 
     fn now_holds(&self, watch: LockHandle) {
         let mut holders = self.holders.borrow_mut();
-        holders.retain(LockHandle::is_valid);
+        holders.retain(|holder| !holder.remaining().is_zero());
         self.overlaps.set(self.overlaps.get() + holders.len() as u64);
         holders.push(watch);
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, promptly, until};
+use harness::{Cluster, UnlessHeld, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, AnyLock, Redlock, RedlockBuilder, RestartProtection, RunError};
 use tokio::time::{Instant, sleep};
@@ -35,14 +35,18 @@ async fn each_call_works_with_a_distant_quorum() {
             redlock.rwlock("a").write().into(),
         ];
         for lock in locks {
-            let guard =
-                lock.try_acquire().await.unwrap_or_else(|error| panic!("{lock:?}: {error}")).expect("free");
+            let guard = lock
+                .try_acquire()
+                .await
+                .unless_held()
+                .unwrap_or_else(|error| panic!("{lock:?}: {error}"))
+                .expect("free");
             assert!(guard.remaining() < ms(9_400), "the validity starts before the command: {guard:?}");
             guard.extend(ms(10_000)).await.expect("a quorum");
             assert!(lock.inspect().await.expect("a quorum").iter().any(|state| state.by_majority()));
             guard.release().await.expect("a quorum");
         }
-        drop(redlock.election("a").try_campaign().await.expect("a quorum").expect("no leader"));
+        drop(redlock.election("a").try_campaign().await.expect("no leader"));
         assert_eq!(redlock.diagnose().await.voting(), count);
     }
 }
@@ -53,7 +57,7 @@ async fn each_call_works_with_a_distant_quorum() {
 async fn split_vote_is_settled_at_a_long_round_trip() {
     let nodes = slow_nodes(3, ms(1_500));
     nodes.hold("a", ms(1_000));
-    nodes.evict(0, "a");
+    nodes.lose_on(0, "a");
     nodes.stop(2);
     drop(nodes.redlock().mutex("a").acquire_timeout(ms(7_000)).await.expect("the second attempt wins"));
 }
@@ -134,7 +138,7 @@ async fn replies_after_the_loss_revive_no_lock() {
     (0..3).for_each(|node| nodes.delay(node, ms(6_000)));
     guard.lost().await;
     sleep(ms(1_000)).await;
-    assert!(guard.is_lost() && !guard.is_valid());
+    assert!(guard.is_lost() && guard.remaining().is_zero());
 }
 
 #[tokio::test(start_paused = true)]
@@ -188,7 +192,7 @@ async fn stalled_server_grants_the_lock_at_the_first_attempt() {
         sleep(ms(1_000)).await;
         behind.proxies[0].release(Direction::BOTH);
     });
-    assert!(tried.expect("a slow quorum").is_some());
+    drop(tried.expect("a slow quorum"));
 }
 
 /// Guarantee: Slow quorum
@@ -207,7 +211,7 @@ async fn servers_that_stall_in_turn_fail_no_try() {
     });
     let tries = (0..30).map(async |number| {
         sleep(ms(200) * number).await;
-        redlock.mutex(number.to_string()).try_acquire().await.err()
+        redlock.mutex(number.to_string()).try_acquire().await.unless_held().err()
     });
     let (_, errors) = tokio::join!(join_all(stalls), join_all(tries));
     let errors: Vec<_> = errors.into_iter().flatten().collect();
@@ -223,7 +227,7 @@ async fn server_that_pauses_writes_grants_the_lock_at_the_first_attempt() {
         cluster.servers[0].type_in::<()>(&format!("ACL SETUSER locks {permission}")).await;
         let redlock = cluster.redlock().await;
         cluster.servers[0].pause_writes(ms(1_300)).await;
-        let guard = redlock.mutex("a").try_acquire().await.expect(permission).expect("free");
+        let guard = redlock.mutex("a").try_acquire().await.expect("free");
         cluster.servers[0].pause_writes(ms(1_300)).await;
         guard.release().await.expect(permission);
     }))
@@ -238,7 +242,7 @@ async fn distant_node_beside_a_silent_one_stays_connected() {
     let redlock = behind.redlock().await;
     behind.proxies[1].delay([Direction::ToClient], ms(900));
     behind.proxies[2].hold(Direction::BOTH);
-    assert!(redlock.mutex("a").try_acquire().await.expect("a slow quorum").is_some());
+    assert!(redlock.mutex("a").try_acquire().await.is_ok());
     for _ in 0..3 {
         redlock.mutex("a").inspect().await.expect("a slow quorum");
     }

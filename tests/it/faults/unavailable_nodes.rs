@@ -9,7 +9,9 @@ use futures::future::{join, join_all};
 use harness::judge::assert_no_violation;
 use harness::load::Witness;
 use harness::proxy::Proxy;
-use harness::{Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, Server, promptly, until, until_all_have_answered};
+use harness::{
+    Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, Server, UnlessHeld, promptly, until, until_all_have_answered,
+};
 use redlock_quorum::{AcquireError, ExtendError, Mutex, Redlock, ReleaseError};
 use tokio::time::{Instant, sleep};
 
@@ -114,7 +116,7 @@ async fn call_fails_and_says_why(backend: Backend, count: usize, failed: Range<u
     nodes.fail(failed.clone(), fault);
 
     let start = Instant::now();
-    let result = promptly(redlock.mutex("a").try_acquire()).await;
+    let result = promptly(redlock.mutex("a").try_acquire()).await.unless_held();
     assert!(matches!(result, Err(AcquireError::NoQuorum(_))), "{result:?}");
     // Only silent nodes cost the wait for a quorum.
     backend.assert_eq_in_memory(start.elapsed(), ms(if fault == Fault::Silent { 2_253 } else { 0 }));
@@ -164,7 +166,7 @@ async fn lock_lost_during_a_long_stall_stays_lost(backend: Backend) {
         assert!(guard.remaining() <= ttl / 10, "the loss was reported too early: {guard:?}");
         // A tenth before the end, which is after 988 ms.
         backend.assert_eq_in_memory(start.elapsed(), ms(890));
-        until("the end of the validity", async || !guard.is_valid()).await;
+        until("the end of the validity", async || guard.remaining().is_zero()).await;
         assert!(matches!(promptly(guard.extend(ttl)).await, Err(ExtendError::Lost)));
         // Wait until all keys have expired, so that all commands from before the pause arrive too late.
         sleep(ttl / 4).await;
@@ -176,7 +178,7 @@ async fn lock_lost_during_a_long_stall_stays_lost(backend: Backend) {
             nodes.recover(stalled, Fault::Silent).await;
         });
         backend.assert_eq_in_memory(next.acquire_report().granted(), 3);
-        assert!(next.is_valid() && !guard.is_valid(), "late answers made the lock valid again");
+        assert!(next.is_valid() && guard.remaining().is_zero(), "late answers made the lock valid again");
         assert!(matches!(promptly(guard.extend(ttl)).await, Err(ExtendError::Lost)));
         let error = released(guard).await.expect_err("the lock was lost");
         backend.assert_eq_in_memory(matches!(error, ReleaseError::TakenOver(_)), true);
@@ -199,9 +201,9 @@ async fn killed_majority_ends_the_lock_and_grants_again_later() {
     let mut witness = Witness::of(&guard, "job", "ours");
     cluster.servers[..2].iter_mut().for_each(Server::kill);
 
-    let tried = promptly(theirs.mutex("job").try_acquire()).await;
+    let tried = promptly(theirs.mutex("job").try_acquire()).await.unless_held();
     assert!(matches!(tried, Err(AcquireError::NoQuorum(_))), "{tried:?}");
-    assert!(guard.is_valid(), "the lock was lost before the end of its validity");
+    assert!(!guard.remaining().is_zero(), "the lock was lost before the end of its validity");
     witness.look(&guard);
     promptly(guard.lost()).await;
     assert!(guard.remaining() <= SHORT_TTL / 10, "the loss was reported too early: {guard:?}");
@@ -213,7 +215,7 @@ async fn killed_majority_ends_the_lock_and_grants_again_later() {
     let others = in_the_end(theirs.mutex("job")).await;
     let theirs = Witness::of(&others, "job", "theirs").ends();
     assert_no_violation(&[mine, theirs]);
-    assert!(!guard.is_valid(), "a lost lock or leadership is valid again");
+    assert!(guard.remaining().is_zero(), "a lost lock or leadership is valid again");
     released(others).await.expect("the lock was held");
 }
 

@@ -31,7 +31,6 @@ async fn waiters_behind_a_long_run_skip_the_slot() {
     assert_eq!(join_all(calls).await, [Once::Ran(()), DONE, DONE, DONE]);
 }
 
-/// The waiters of released versions depend on this.
 #[tokio::test(start_paused = true)]
 async fn long_run_without_waiters_extends_only_a_default_record() {
     let nodes = MemoryNodes::new(1);

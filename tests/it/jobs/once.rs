@@ -7,16 +7,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::size::sized;
-use harness::{Cluster, Server, over, promptly};
+use harness::{Cluster, Server, promptly};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultPlan, MemoryNodes};
-use redlock_quorum::{
-    AcquireError, InspectError, LockHandle, Once, Redlock, RestartProtection, RunError, Skipped,
-};
+use redlock_quorum::{AcquireError, InspectError, LockHandle, Once, Redlock, RunError, Skipped};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{in_paused_time, ms, secs};
+use crate::common::{MINUTE, in_paused_time, ms, secs};
 
 const FIVE_MINUTES: Duration = secs(300);
 
@@ -100,7 +98,7 @@ async fn job_without_overlap_stops_if_the_shared_lock_is_lost() {
         nodes.lose("once:import");
         sleep(secs(60)).await;
     });
-    assert!(matches!(ended.await, Err(RunError::Lost)));
+    assert!(matches!(ended.await, Err(RunError::Lost(_))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,7 +175,7 @@ async fn job_that_lost_its_lock_is_stopped_and_not_recorded() {
         sleep(secs(60)).await;
         ended.set(true);
     });
-    assert!(matches!(stopped.await, Err(RunError::Lost)));
+    assert!(matches!(stopped.await, Err(RunError::Lost(_))));
     assert!(!ended.get());
     assert_eq!(
         redlock.once("report").slot("v1").wait().run(async |_lock| ()).await.expect("a majority"),
@@ -267,9 +265,17 @@ async fn invalid_slot_is_refused() {
     let job = MemoryNodes::new(1).redlock().once("report");
     let error = job.clone().every(ms(1)).run(async |_lock| ()).await;
     assert_eq!(error.expect_err("invalid").to_string(), "every is 1ms, but must be at least 1s");
-    for job in [job.clone(), job.slot("")] {
+    for (job, expected) in [
+        (job.clone(), "every is not set, but must be set for a job without a slot: call"),
+        (job.clone().slot(""), "slot is \"\", but must be at least 1 byte"),
+        (job.clone().every(FIVE_MINUTES).slot("a"), "every is set together with `slot`"),
+        (job.clone().slot("a").every(FIVE_MINUTES).every(FIVE_MINUTES), "every is set together with `slot`"),
+    ] {
         let error = job.run(async |_lock| ()).await.expect_err("invalid");
-        assert_eq!(error.to_string(), "slot is \"\", but must be at least 1 byte, unless `every` is set");
+        assert!(error.to_string().starts_with(expected), "{error}");
+    }
+    for job in [job.clone().slot("").slot("a"), job.every(ms(1)).every(FIVE_MINUTES)] {
+        assert_eq!(job.run(async |_lock| ()).await.expect("the later value counts"), Once::Ran(()));
     }
 }
 
@@ -352,8 +358,7 @@ impl Drop for Running<'_> {
 #[tokio::test]
 async fn job_runs_although_the_server_has_just_started() {
     let server = Server::start().await;
-    let builder = over([server.address()]).restart_protection(RestartProtection::Standard);
-    let redlock = builder.connect().await.expect("the server is up");
+    let redlock = Redlock::builder().nodes(server.address()).connect_lazy().expect("valid settings");
     let run = promptly(redlock.once("report").slot("v1").run(async |_lock| ())).await;
     assert_eq!(run.expect("the server can vote soon"), Once::Ran(()));
 }
@@ -421,4 +426,47 @@ async fn job_with_a_timeout_of_zero_waits_for_a_distant_node() {
     let job = nodes.redlock().once("a").slot("1").acquire_timeout(Duration::ZERO);
     let outcome = job.run(async |_| ()).await;
     assert!(matches!(outcome, Ok(Once::Ran(()))), "{outcome:?}");
+}
+
+/// As in a `buffered` stream whose loop body is slow, or a `select!` that ends.
+#[tokio::test(start_paused = true)]
+async fn finished_job_is_recorded_and_released_without_a_poll() {
+    for is_dropped in [false, true] {
+        let nodes = MemoryNodes::like_production(3, 1);
+        (0..3).for_each(|node| nodes.delay(node, ms(20)));
+        let job = |slot| nodes.redlock().once("import").slot(slot).no_overlap();
+        let (end, has_ended) = tokio::sync::oneshot::channel();
+        let mut first = Box::pin(job("1").run(async |_| _ = end.send(())));
+        tokio::select! {
+            biased;
+            _ = has_ended => {}
+            _ = &mut first => panic!("the record takes a round trip"),
+        }
+        let first = (!is_dropped).then_some(first);
+        sleep(secs(1)).await;
+        assert_eq!(job("2").run(async |_| ()).await.expect("a quorum"), Once::Ran(()));
+        assert!(job("1").inspect().await.expect("a quorum").is_done());
+        if let Some(first) = first {
+            sleep(FIVE_MINUTES).await;
+            assert_eq!(first.await.expect("a quorum"), Once::Ran(()));
+        }
+    }
+}
+
+/// With `at_most_once`, the run begins with its record, so it is like any other run that hangs.
+#[tokio::test(start_paused = true)]
+async fn job_that_is_unpolled_since_its_first_record_keeps_its_locks_until_its_limit() {
+    let nodes = MemoryNodes::new(1);
+    let job = |slot| nodes.redlock().once("import").slot(slot).no_overlap().at_most_once();
+    nodes.delay(0, ms(20));
+    let mut first = Box::pin(job("1").hold_at_most(MINUTE).run(async |_| Err::<(), _>("not reached")));
+    while !nodes.keys(0).iter().any(|key| key.contains("#done:")) {
+        assert!(futures::poll!(&mut first).is_pending());
+        sleep(ms(1)).await;
+    }
+    sleep(MINUTE / 2).await;
+    assert_eq!(job("2").run(async |_| ()).await.expect("a quorum"), Once::Skipped(Skipped::Running));
+    sleep(MINUTE).await;
+    assert_eq!(job("2").run(async |_| ()).await.expect("a quorum"), Once::Ran(()));
+    assert!(matches!(first.await, Err(RunError::Lost(_))));
 }

@@ -8,7 +8,7 @@ use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Once, RunError};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{MINUTE, connected, ms, secs};
+use crate::common::{MINUTE, connected, ms, reserved_mutex, secs};
 
 /// The server executes the `SET` of an attempt, but never reads its roll-back. The key is still there when the
 /// client reconnects more than a ttl later, as after a hang.
@@ -23,7 +23,7 @@ async fn job_after_a_long_hang_is_not_skipped_for_its_own_key() {
     let redlock = connected(harness::over([proxy.address()]).node_timeout(ms(500))).await;
     let job = redlock.once("report").slot("today");
     proxy.hold([Direction::ToClient]);
-    let mut attempt = Box::pin(redlock.mutex("once:report:today").ttl(ttl).acquire());
+    let mut attempt = Box::pin(reserved_mutex(&redlock, "once:report:today").ttl(ttl).acquire());
     assert!(futures::poll!(&mut attempt).is_pending());
     until("the key", async || server.type_in::<bool>(&format!("PERSIST {KEY}")).await).await;
     proxy.swallow([Direction::ToServer]);
@@ -106,7 +106,7 @@ async fn job_that_does_not_start_ends_one_round_after_its_timeout() {
 async fn job_whose_lock_ends_while_it_is_recorded_does_not_start() {
     let nodes = MemoryNodes::new(1);
     nodes.delay(0, ms(150));
-    let job = nodes.redlock().once("pay").slot("1").at_most_once().hold_at_most(ms(375));
+    let job = nodes.redlock().once("pay").slot("1").at_most_once().hold_at_most(ms(375)).margin(ms(5));
     let result = job.run_to_end(async |_| ()).await;
-    assert!(matches!(result, Err(RunError::Lost)), "{result:?}");
+    assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
 }

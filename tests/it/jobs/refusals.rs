@@ -1,9 +1,9 @@
-//! A server grants the locks of a job, but refuses its record for good.
+//! A server grants the locks of a job, but refuses its record.
 
 use harness::{Cluster, promptly, until};
 use redlock_quorum::{AcquireError, Once, RunError};
 
-use crate::common::{acquired, released};
+use crate::common::{acquired, released, reserved_mutex, type_into};
 
 const FORBID_RECORDS: &str = "ACL SETUSER locks resetkeys ~redlock:* ~redlock#wait*";
 
@@ -27,11 +27,26 @@ async fn job_whose_record_cannot_be_read_is_refused() {
 async fn job_whose_first_write_is_forbidden_is_refused() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
-    let earlier_run = acquired(cluster.redlock().await.mutex("once:a")).await;
+    let earlier_run = acquired(reserved_mutex(&cluster.redlock().await, "once:a")).await;
     let job = cluster.redlock().await.once("a").slot("1").at_most_once().no_overlap().wait();
     let call = tokio::spawn(job.run(async |_| ()));
     until("the job waits", async || server.type_in("EXISTS redlock#wait:once:a").await).await;
     server.type_in::<()>(FORBID_RECORDS).await;
     released(earlier_run).await.expect("held");
     assert_record_is_refused(&promptly(call).await.expect("no panic"));
+}
+
+const FILL: [&str; 2] = ["CONFIG SET maxmemory-policy noeviction", "CONFIG SET maxmemory 1"];
+
+/// Guarantee: One run of a job
+#[tokio::test]
+async fn full_servers_store_the_record_of_a_finished_job_only_if_the_majority_needs_them() {
+    for (nodes, full, is_on_full_server) in [(1, 1, true), (3, 2, true), (3, 1, false)] {
+        let cluster = Cluster::start(nodes).await;
+        let job = cluster.redlock().await.once("a").slot("1");
+        let outcome = promptly(job.run(|_| type_into(&cluster.servers[..full], &FILL))).await;
+        assert_eq!(outcome.expect("it has started"), Once::Ran(()), "{full} of {nodes}");
+        let has_record: bool = cluster.servers[0].type_in("EXISTS redlock#done:a:1").await;
+        assert_eq!(has_record, is_on_full_server, "{full} of {nodes}");
+    }
 }

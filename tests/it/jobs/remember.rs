@@ -129,7 +129,7 @@ async fn servers_keep_a_record_and_its_copy_only_for_the_chosen_time() {
         assert!(server.expiry(RECORD).await.is_some_and(|left| left > 5 * MINUTE && left <= 10 * MINUTE));
     }
 
-    // Released versions do the same as a call without `remember`.
+    // A call without `remember` extends the record.
     assert!(!promptly(runs(&warning(&redlock))).await);
     until("seven days", async || first.expiry(RECORD).await.is_some_and(|left| left > 167 * HOUR)).await;
 }

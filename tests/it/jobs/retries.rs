@@ -1,10 +1,10 @@
-//! A client calls a job again while the lock of its stopped run is left to expire.
+//! A client calls a job again after a failure, or while the lock of its stopped run is left to expire.
 
 use std::future::pending;
 use std::time::Duration;
 
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, Once, OnceJob, RunError, Skipped};
+use redlock_quorum::{AcquireError, JobResult, Once, OnceJob, RunError, Skipped};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{secs, slow_nodes};
@@ -17,7 +17,7 @@ fn limited(nodes: &MemoryNodes) -> OnceJob {
 
 async fn run_until_stopped(job: &OnceJob) {
     let result = job.clone().run(|_| pending::<()>()).await;
-    assert!(matches!(result, Err(RunError::Lost)), "{result:?}");
+    assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -27,8 +27,8 @@ async fn retry_after_hold_at_most_runs_after_the_time_to_stop() {
         let job = if no_overlap { limited(&nodes).no_overlap() } else { limited(&nodes) };
         let begin = Instant::now();
         run_until_stopped(&job).await;
-        let elsewhere = limited(&nodes).run(async |_| ()).await;
-        assert_eq!(elsewhere.expect("a quorum"), Once::Skipped(Skipped::Running));
+        let elsewhere = limited(&nodes).acquire_timeout(Duration::ZERO).run(async |_| ()).await;
+        assert!(matches!(elsewhere, Err(RunError::Acquire(AcquireError::Held(_)))), "{elsewhere:?}");
         let retry = job.slot(next_slot).run(async |_| assert!(begin.elapsed() >= LIMIT)).await;
         assert_eq!(retry.expect("a quorum"), Once::Ran(()), "{no_overlap}, {next_slot}");
     }
@@ -71,4 +71,22 @@ async fn retry_of_a_recorded_job_is_skipped_as_done() {
         run_until_stopped(&job).await;
         assert_eq!(job.run(async |_| ()).await.expect("a quorum"), Once::Skipped(Skipped::Done));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_result_type_decides_whether_a_job_is_done() {
+    #[derive(Debug, PartialEq)]
+    struct Sent(bool);
+
+    impl JobResult for Sent {
+        fn is_success(&self) -> bool {
+            self.0
+        }
+    }
+
+    let redlock = MemoryNodes::new(3).redlock();
+    let run = async |is_sent| redlock.once("report").slot("1").run(async |_| Sent(is_sent)).await;
+    assert_eq!(run(false).await.expect("a quorum"), Once::Ran(Sent(false)));
+    assert_eq!(run(true).await.expect("a quorum"), Once::Ran(Sent(true)));
+    assert_eq!(run(true).await.expect("a quorum"), Once::Skipped(Skipped::Done));
 }

@@ -9,7 +9,7 @@ use crate::common::{ms, secs};
 fn with_rival_on_the_third_node(resource: &str) -> MemoryNodes {
     let nodes = MemoryNodes::like_production(3, 1);
     nodes.hold(resource, secs(10));
-    (0..2).for_each(|node| nodes.evict(node, resource));
+    (0..2).for_each(|node| nodes.lose_on(node, resource));
     nodes
 }
 
@@ -32,7 +32,7 @@ async fn contended_winner_survives_one_empty_restart() {
             };
             let work = async |_| {
                 sleep(ms(700)).await;
-                nodes.evict(2, resource);
+                nodes.lose_on(2, resource);
                 sleep(ms(800)).await;
                 nodes.restart_empty(0);
                 sleep(secs(20)).await;
@@ -47,11 +47,11 @@ async fn contended_winner_survives_one_empty_restart() {
 async fn slow_deletion_of_a_contended_lock_is_not_undone() {
     let nodes = MemoryNodes::like_production(5, 1);
     nodes.hold("a", secs(10));
-    (0..4).for_each(|node| nodes.evict(node, "a"));
+    (0..4).for_each(|node| nodes.lose_on(node, "a"));
     let guard = nodes.redlock().mutex("a").acquire().await.expect("four votes");
     for node in 0..4 {
         sleep(ms(400)).await;
-        nodes.evict(node, "a");
+        nodes.lose_on(node, "a");
     }
     assert!(guard.is_lost());
 }

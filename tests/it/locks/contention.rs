@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::join_all;
 use harness::judge::{Hold, assert_no_violation};
 use harness::load::Witness;
-use harness::{Cluster, PROMPT, promptly, soon};
+use harness::{Cluster, PROMPT, UnlessHeld, promptly, soon};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Guard, Redlock, ReleaseError};
 use tokio::sync::Barrier;
@@ -65,7 +65,7 @@ async fn all_try(clients: &[Redlock], resource: &str) -> Vec<Guard> {
             let (mutex, barrier) = (client.mutex(resource), barrier.clone());
             tokio::spawn(async move {
                 barrier.wait().await;
-                mutex.try_acquire().await
+                mutex.try_acquire().await.unless_held()
             })
         })
         .collect();
@@ -134,7 +134,8 @@ async fn concurrent_tries_share_one_result() {
     let nodes = slow_nodes();
     let mutex = nodes.redlock().mutex("a");
     let tries = || join_all((0..100).map(|_| mutex.try_acquire()));
-    let guards: Vec<_> = tries().await.into_iter().filter_map(|tried| tried.expect("answered")).collect();
+    let guards: Vec<_> =
+        tries().await.into_iter().filter_map(|tried| tried.unless_held().expect("answered")).collect();
     assert_eq!(guards.len(), 1);
     drop(guards);
     (0..3).for_each(|node| nodes.stall(node));

@@ -221,7 +221,7 @@ impl Scene {
 
     async fn expires(&self, guard: &Guard) {
         promptly(guard.lost()).await;
-        until("the end of the validity", async || !guard.is_valid()).await;
+        until("the end of the validity", async || guard.remaining().is_zero()).await;
         until("the end of the keys", async || self.cluster.keys().await.is_empty()).await;
     }
 
@@ -261,7 +261,7 @@ impl Scene {
 
 /// Extends the lock, and checks its validity.
 async fn extended(row: &str, guard: &Guard, ttl: Duration) -> Extension {
-    let was_valid = guard.is_valid();
+    let was_valid = !guard.remaining().is_zero();
     let before = end_of(guard);
     let asked_at = Instant::now();
     let result = promptly(guard.extend(ttl)).await;
@@ -405,4 +405,23 @@ async fn concurrent_extensions_each_get_their_own_result() {
     nodes.stall(0);
     assert!(guard.extend(secs(9)).await.is_err(), "no node has answered");
     promptly(first).await.expect("answered before the stall");
+}
+
+#[tokio::test(start_paused = true)]
+async fn result_of_an_extension_wakes_only_its_caller() {
+    const CALLERS: usize = 300;
+    let nodes = MemoryNodes::new(3);
+    let guard = acquired(nodes.redlock().mutex("job")).await;
+    (0..3).for_each(|node| nodes.delay(node, ms(1)));
+    let calls = (0..CALLERS).map(|_| {
+        let (mut call, mut polls) = (Box::pin(guard.extend(secs(10))), 0);
+        tokio::spawn(std::future::poll_fn(move |context| {
+            polls += 1;
+            call.as_mut().poll(context).map(|result| result.map(|_| polls))
+        }))
+    });
+    for polls in join_all(calls).await {
+        let polls = polls.expect("no panic").expect("held");
+        assert!(polls <= 4, "{polls}");
+    }
 }

@@ -71,9 +71,7 @@ async fn fenced_lock_survives_a_rolling_restart_with_its_token() {
         all_count(&cluster.servers[node..=node]).await;
         assert!(restarted.elapsed() >= SHORT_TTL, "it counts after {:?}", restarted.elapsed());
         assert!(guard.is_valid(), "lost when node {node} restarted");
-        assert!(
-            promptly(rival.fenced_mutex("job").try_acquire()).await.expect("a majority can vote").is_none()
-        );
+        assert!(promptly(rival.fenced_mutex("job").try_acquire()).await.is_err_and(|error| error.is_held()));
     }
     assert_eq!(guard.fencing_token(), fence);
     promptly(guard.release()).await.expect("the lock was held");
@@ -85,7 +83,7 @@ pub(super) fn strict(cluster: &Cluster) -> RedlockBuilder {
     unrenewed(over(cluster.addresses())).restart_protection(RestartProtection::Strict)
 }
 
-/// With the default protection, the namespace looks new to a new client, which gets the lock at once. Its token is larger.
+/// Without protection, the namespace looks new to a new client, which gets the lock at once. Its token is larger.
 ///
 /// Guarantee: Increasing tokens
 #[tokio::test]
@@ -125,7 +123,7 @@ async fn lock_after_total_data_loss_waits_and_has_a_larger_token() {
         let next = soon(PROMPT * 2, other.fenced_mutex("job").wait_forever().acquire())
             .await
             .expect("the lock becomes free");
-        assert!(lost.elapsed() >= WAIT && !guard.is_valid(), "{how}: after {:?}", lost.elapsed());
+        assert!(lost.elapsed() >= WAIT && guard.remaining().is_zero(), "{how}: after {:?}", lost.elapsed());
         assert!(next.fencing_token() > last, "{how}: {} after {last}", next.fencing_token());
         last = next.fencing_token();
     }
@@ -171,10 +169,7 @@ async fn tokens_increase_after_bootstrap_with_lost_data() {
             let floor: Option<u64> = server.type_in("HGET redlock#node floor").await;
             assert!(floor.map(FencingToken::new) >= Some(last), "{floor:?} after {last}");
         }
-        let guard = promptly(stranger.fenced_mutex("job").try_acquire())
-            .await
-            .expect("all nodes can vote")
-            .expect("free");
+        let guard = promptly(stranger.fenced_mutex("job").try_acquire()).await.expect("free");
         assert!(guard.fencing_token() > last, "{} after {last}", guard.fencing_token());
         last = guard.fencing_token();
         promptly(guard.release()).await.expect("the lock was held");
@@ -307,14 +302,14 @@ async fn plain_and_fenced_locks_exclude_each_other() {
     let cluster = Cluster::start(3).await;
     let (ours, theirs) = (patient_client(&cluster).await, patient_client(&cluster).await);
     let fenced = promptly(ours.fenced_mutex("job").acquire()).await.expect("free");
-    assert!(promptly(theirs.mutex("job").try_acquire()).await.expect("the nodes answer").is_none());
+    assert!(promptly(theirs.mutex("job").try_acquire()).await.is_err_and(|error| error.is_held()));
     let waiting =
         tokio::spawn(async move { theirs.mutex("job").acquire().await.map(|guard| (guard, theirs)) });
     drop(fenced);
     let (plain, theirs) = promptly(waiting).await.expect("no panic").expect("the waiter gets the lock");
-    assert!(promptly(ours.fenced_mutex("job").try_acquire()).await.expect("the nodes answer").is_none());
+    assert!(promptly(ours.fenced_mutex("job").try_acquire()).await.is_err_and(|error| error.is_held()));
     promptly(plain.release()).await.expect("the lock was held");
-    assert!(promptly(theirs.fenced_mutex("job").try_acquire()).await.expect("the nodes answer").is_some());
+    assert!(promptly(theirs.fenced_mutex("job").try_acquire()).await.is_ok());
 }
 
 // ── jumping clocks ──────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -1,15 +1,21 @@
 //! `hold_at_least` and `hold_at_most`: the shortest and the longest time for which a lock is held.
 
+use std::future::pending;
+use std::time::Duration;
+
 use futures::future::join;
 use harness::{SHORT_TTL, promptly, until};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{ExtendError, Renewal};
+use redlock_quorum::{ExtendError, Renewal, RunError};
 use tokio::time::{Instant, sleep};
 
 use crate::common::backend::{Backend, on_both};
 use crate::common::{acquired, ms, released, secs, slow_nodes};
 
-on_both!(lock_with_hold_at_most_ends_while_the_guard_exists);
+/// The default margin.
+const MARGIN: Duration = Duration::from_micros(989_800);
+
+on_both!(lock_with_hold_at_most_ends_while_the_guard_exists, hold_at_least_outlasts_a_shorter_hold_at_most);
 
 #[tokio::test(start_paused = true)]
 async fn hold_at_least_blocks_others_after_a_quick_run() {
@@ -18,7 +24,7 @@ async fn hold_at_least_blocks_others_after_a_quick_run() {
     let mutex = ours.mutex("nightly").hold_at_least(secs(5));
     let start = Instant::now();
     mutex.run(async |_| sleep(secs(1)).await).await.expect("free");
-    assert!(ours.mutex("nightly").try_acquire().await.expect("answered").is_none());
+    assert!(ours.mutex("nightly").try_acquire().await.is_err_and(|error| error.is_held()));
     let guard = theirs.mutex("nightly").acquire().await.expect("the lock becomes free");
     assert!(start.elapsed() >= secs(5) && start.elapsed() < secs(6), "{:?}", start.elapsed());
     drop(guard);
@@ -63,12 +69,12 @@ async fn lock_with_hold_at_most_ends_while_the_guard_exists(backend: Backend) {
         let guard = acquired(ours.mutex("a").ttl(SHORT_TTL).hold_at_most(limit)).await;
         promptly(guard.lost()).await;
         assert!(
-            start.elapsed() > at_least && guard.remaining() <= ms(5),
+            start.elapsed() > at_least && guard.remaining() <= SHORT_TTL / 10,
             "after {:?}: {guard:?}",
             start.elapsed()
         );
-        backend.assert_eq_in_memory(start.elapsed(), limit - ms(5));
-        until("the end of the validity", async || !guard.is_valid()).await;
+        backend.assert_eq_in_memory(start.elapsed(), limit);
+        until("the end of the validity", async || guard.remaining().is_zero()).await;
         let next = acquired(theirs.mutex("a")).await;
         assert!(guard.extend(SHORT_TTL).await.is_err());
         released(next).await.expect("the lock was held");
@@ -81,7 +87,7 @@ async fn extend_at_the_hold_at_most_limit_is_capped() {
     let guard = nodes.redlock().mutex("a").hold_at_most(secs(9)).acquire().await.expect("free");
     sleep(secs(8)).await;
     assert!(matches!(guard.extend(secs(10)).await, Err(ExtendError::Capped)));
-    assert_eq!(guard.remaining(), secs(1));
+    assert_eq!(guard.remaining(), secs(1) + MARGIN);
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,16 +95,16 @@ async fn hold_at_most_limits_every_extension() {
     let nodes = MemoryNodes::new(3);
     let redlock = nodes.redlock();
     let short = redlock.mutex("short").hold_at_most(secs(4)).acquire().await.expect("free");
-    assert_eq!(short.remaining(), secs(4), "the first ttl is limited as well");
+    assert_eq!(short.remaining(), secs(4) + MARGIN, "the first ttl is limited as well");
 
     let start = Instant::now();
     let guard = redlock.mutex("a").hold_at_most(secs(15)).renewal(Renewal::Never).acquire().await;
     let guard = guard.expect("free");
     for (at, extended, remaining) in [
         (secs(2), true, secs(10) - ms(102)),
-        (secs(7), true, secs(8)),
-        (secs(8), false, secs(7)),
-        (secs(14), false, secs(1)),
+        (secs(7), true, secs(8) + MARGIN),
+        (secs(8), false, secs(7) + MARGIN),
+        (secs(14), false, secs(1) + MARGIN),
     ] {
         tokio::time::sleep_until(start + at).await;
         assert_eq!(guard.extend(secs(10)).await.is_ok(), extended, "at {at:?}");
@@ -119,4 +125,24 @@ async fn waiter_gets_the_lock_when_hold_at_least_ends() {
     .await;
     let _guard = waited.expect("free again");
     assert!((ms(100)..ms(120)).contains(&start.elapsed()), "{:?}", start.elapsed());
+}
+
+/// The holder ends its hold by `run`, or drops its guard when the validity is over.
+async fn hold_at_least_outlasts_a_shorter_hold_at_most(backend: Backend) {
+    let nodes = backend.start(3).await;
+    let (ours, theirs) = (nodes.redlock().await, nodes.redlock().await);
+    let check = async |name: &str| {
+        let mutex = ours.mutex(name).ttl(SHORT_TTL).hold_at_most(secs(2)).hold_at_least(secs(4));
+        let start = Instant::now();
+        if name == "run" {
+            assert!(matches!(mutex.run(|_| pending::<()>()).await, Err(RunError::Lost(_))));
+        } else {
+            let guard = acquired(mutex).await;
+            until("the end of the validity", async || guard.remaining().is_zero()).await;
+        }
+        let _next = acquired(theirs.mutex(name)).await;
+        assert!(start.elapsed() >= secs(4), "{name}: {:?}", start.elapsed());
+        backend.assert_eq_in_memory(start.elapsed().as_secs(), 4);
+    };
+    join(check("run"), check("guard")).await;
 }

@@ -70,7 +70,7 @@ async fn changed_keys_are_a_loss_before_the_next_renewal() {
                 }
             }
             promptly(guard.lost()).await;
-            assert!(!guard.is_valid(), "{changes:?}");
+            assert!(guard.remaining().is_zero(), "{changes:?}");
             assert!(matches!(promptly(guard.extend(HOUR)).await, Err(ExtendError::Lost)), "{changes:?}");
             drop(guard);
             scene.cluster.assert_nothing_left().await;
@@ -304,4 +304,17 @@ async fn changed_key_notifies_the_holder_but_no_waiter() {
     assert!(guard.is_valid());
     waiting.iter().for_each(tokio::task::JoinHandle::abort);
     promptly(guard.release()).await.expect("the lock was held");
+}
+
+/// A server forgets a tracked name only when its key changes, also if the client has ended.
+#[tokio::test]
+async fn single_look_and_record_of_a_job_are_not_tracked() {
+    let Scene { cluster, redlock } = Scene::over(1).await;
+    assert_eq!(promptly(redlock.election("room").leader()).await.expect("a quorum"), None);
+    for is_first in [true, false] {
+        let job = promptly(redlock.once("report").slot("1").run(async |_| Ok::<_, ()>(()))).await;
+        assert_eq!(matches!(job.expect("a quorum"), redlock_quorum::Once::Ran(_)), is_first);
+    }
+    let is_clean = async || cluster.servers[0].info("stats", "tracking_total_keys").await == "0";
+    until("an empty tracking table", is_clean).await;
 }

@@ -66,7 +66,7 @@ async fn held_lock_is_listed_or_the_call_fails() {
         let redlock = nodes.redlock();
         tokio::time::sleep(Duration::from_secs(20)).await;
         nodes.hold("a", LONG_TTL);
-        (0..3).filter(|node| *node == lacking).for_each(|node| nodes.evict(node, "a"));
+        (0..3).filter(|node| *node == lacking).for_each(|node| nodes.lose_on(node, "a"));
         let faults = [faults % 4, faults / 4 % 4, faults / 16];
         for (node, fault) in faults.into_iter().enumerate() {
             match fault {

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, AnyLock, Once, Redlock, RedlockBuilder, Renewal, RunError};
+use redlock_quorum::{AcquireError, AnyLock, LockHandle, Once, Redlock, RedlockBuilder, Renewal, RunError};
 use tokio::time::{Instant, sleep};
 
 use crate::common::backend::{Backend, on_both};
@@ -150,7 +150,7 @@ async fn failed_renewal_with_a_long_margin_is_repeated_in_time() {
 async fn margin_of_a_lock_or_job_replaces_that_of_the_client() {
     async fn time_until_lost<T>(run: impl Future<Output = Result<T, RunError>>) -> Duration {
         let start = Instant::now();
-        assert!(matches!(run.await, Err(RunError::Lost)));
+        assert!(matches!(run.await, Err(RunError::Lost(_))));
         start.elapsed()
     }
     let redlock = connected(MemoryNodes::new(3).builder().margin(secs(1))).await;
@@ -173,5 +173,73 @@ fn margin_above_the_ttl_of_a_blocking_lock_or_job_is_refused() {
     let of_job = redlock.once("a").slot("1").margin(secs(11)).run(|_| ()).expect_err("refused");
     for error in [of_lock, of_job] {
         assert_eq!(error.to_string(), "ttl is 10s, but must be longer than drift plus margin (11.102s)");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn loop_on_is_valid_ends_when_the_margin_begins() {
+    let redlock = MemoryNodes::new(3).redlock();
+    for lock in each_kind(&redlock) {
+        let guard = lock.hold_at_most(secs(3)).margin(secs(1)).acquire().await.expect("free");
+        while guard.is_valid() {
+            sleep(ms(700)).await;
+        }
+        assert_eq!(guard.remaining(), ms(900), "{guard:?}");
+    }
+}
+
+/// The job returns within the margin, and only `is_valid` has told it to stop.
+#[tokio::test]
+async fn work_that_stops_at_is_valid_has_seen_the_loss() {
+    let redlock = MemoryNodes::new(1).redlock();
+    let work = async |lock: LockHandle| {
+        while lock.is_valid() {
+            std::thread::sleep(ms(1));
+        }
+    };
+    let result = redlock.mutex("a").hold_at_most(secs(6)).margin(secs(5)).run(work).await;
+    assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
+    let job = redlock.once("job").slot("1").hold_at_most(secs(6)).margin(secs(5));
+    assert_eq!(job.run(work).await.expect("it has run"), Once::NotRecorded(()));
+}
+
+#[tokio::test]
+async fn work_that_ends_within_the_margin_without_a_check_succeeds() {
+    let mutex = MemoryNodes::new(1).redlock().mutex("a").hold_at_most(secs(6)).margin(secs(5));
+    let guard = mutex.acquire().await.expect("free");
+    let work = async {
+        while guard.remaining() > secs(5) {
+            std::thread::sleep(ms(1));
+        }
+    };
+    assert_eq!(guard.run_until_lost(work).await, Ok(()));
+    assert!(!guard.is_valid());
+}
+
+/// Guarantee: Time to stop
+#[tokio::test(start_paused = true)]
+async fn time_limit_of_each_kind_of_lock_leaves_the_default_margin() {
+    type Limit = fn(AnyLock) -> AnyLock;
+    let nodes = MemoryNodes::new(3);
+    let (ours, theirs) = (nodes.redlock(), nodes.redlock());
+    let rivals = || {
+        let mut rivals = each_kind(&theirs);
+        rivals[4] = theirs.rwlock("read").write().into();
+        rivals
+    };
+    let limits: [(Limit, _); 3] = [
+        (|lock| lock.hold_at_most(ms(300)), 300),
+        (|lock| lock.hold_at_most(secs(25)), 25_000),
+        (|lock| lock.renewal(Renewal::Never), 8_909),
+    ];
+    for (limit, millis) in limits {
+        for (lock, rival) in each_kind(&ours).map(limit).into_iter().zip(rivals()) {
+            let start = Instant::now();
+            assert!(matches!(lock.run(|_| pending::<()>()).await, Err(RunError::Lost(_))));
+            let stopped = Instant::now();
+            assert_eq!((stopped - start).as_millis(), millis, "{lock:?}");
+            let gap = rival.run(async |_| stopped.elapsed()).await.expect("free after the margin");
+            assert!((ms(989)..ms(2_100)).contains(&gap), "{lock:?}: {gap:?}");
+        }
     }
 }

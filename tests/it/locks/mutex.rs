@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use harness::{PROMPT, SHORT_TTL, SHORT_WAIT, promptly};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, Backoff, RunError};
+use redlock_quorum::{AcquireError, Backoff, RunError, Tried};
 use tokio::time::sleep;
 
 use crate::common::backend::{Backend, on_both};
@@ -49,11 +49,14 @@ async fn run_holds_the_lock_until_the_work_ends(backend: Backend) {
         assert!(matches!(waited, Err(RunError::Acquire(AcquireError::Held(_)))), "{waited:?}");
         sleep(SHORT_TTL).await;
         assert!(lock.is_valid(), "the lock was not renewed");
-        assert_eq!(theirs.try_run(async |_| panic!("two holders")).await.expect("answered"), None::<()>);
+        assert_eq!(
+            theirs.try_run(async |_| panic!("two holders")).await.expect("answered"),
+            Tried::<()>::Held
+        );
         42
     });
     assert_eq!(promptly(ran).await.expect("the lock was held until the release"), 42);
-    assert_eq!(promptly(theirs.try_run(async |_| "done")).await.expect("answered"), Some("done"));
+    assert_eq!(promptly(theirs.try_run(async |_| "done")).await.expect("answered"), Tried::Ran("done"));
     nodes.assert_nothing_left().await;
 }
 
@@ -66,7 +69,7 @@ async fn work_is_dropped_when_its_lock_is_lost(backend: Backend) {
         panic!("the work continued after the loss");
     });
     let lost: Result<(), _> = lost.await;
-    assert!(matches!(lost, Err(RunError::Lost)), "{lost:?}");
+    assert!(matches!(lost, Err(RunError::Lost(_))), "{lost:?}");
     nodes.assert_nothing_left().await;
 }
 
@@ -77,7 +80,7 @@ async fn run_that_ends_after_the_lock_fails() {
     let mutex = nodes.redlock().mutex("a").ttl(secs(1));
     // Blocking code keeps the runtime from noticing the loss, and then completes.
     let done = mutex.run(async |_| tokio::time::advance(secs(5)).await).await;
-    assert!(matches!(done, Err(RunError::Lost)), "{done:?}");
+    assert!(matches!(done, Err(RunError::Lost(_))), "{done:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use harness::size::sized;
-use harness::{Cluster, SILENT, promptly, until};
+use harness::{Cluster, SILENT, UnlessHeld, promptly, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultPlan, MemoryNodes, Partition};
-use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, ReleaseError, RunError};
+use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, ReleaseError, RunError, Tried};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{ONE_SEED, counted_client, in_paused_time, ms, reads, reset_stats, seeds};
@@ -23,15 +23,15 @@ async fn set_and_single_lock_exclude_each_other() {
     let guard = ours.mutex_all(["b", "a", "b"]).acquire().await.expect("free");
     assert_eq!(nodes.keys(0), ["redlock:a", "redlock:b"]);
     for resource in ["a", "b"] {
-        assert!(theirs.mutex(resource).try_acquire().await.expect("answered").is_none());
-        assert!(theirs.mutex_all([resource, "c"]).try_acquire().await.expect("answered").is_none());
+        assert!(theirs.mutex(resource).try_acquire().await.is_err_and(|error| error.is_held()));
+        assert!(theirs.mutex_all([resource, "c"]).try_acquire().await.is_err_and(|error| error.is_held()));
     }
     guard.release().await.expect("the locks were held");
     nodes.assert_nothing_left();
 
     let _guard = ours.mutex("b").acquire().await.expect("free");
     let ran = theirs.mutex_all(["a", "b"]).try_run(async |_| ()).await;
-    assert_eq!(ran.expect("answered"), None);
+    assert_eq!(ran.expect("answered"), Tried::Held);
     assert_eq!(nodes.keys(0), ["redlock:b"]);
 }
 
@@ -44,7 +44,7 @@ async fn set_is_lost_with_one_of_its_locks() {
         let handle = guard.handle();
         nodes.lose(lost);
         timeout(ms(900), guard.lost()).await.expect("lost at the next renewal");
-        assert!(!guard.is_valid() && !handle.is_valid(), "{lost}");
+        assert!(guard.remaining().is_zero() && handle.remaining().is_zero(), "{lost}");
         let error = guard.release().await.expect_err("one of the locks was lost");
         assert!(matches!(error, ReleaseError::Expired(_)), "{error}");
         assert!(error.to_string().contains(&format!("\"redlock:{lost}\"")), "{error}");
@@ -54,7 +54,7 @@ async fn set_is_lost_with_one_of_its_locks() {
             nodes.lose(lost);
             std::future::pending::<()>().await;
         });
-        assert!(matches!(ran.await, Err(RunError::Lost)), "{lost}");
+        assert!(matches!(ran.await, Err(RunError::Lost(_))), "{lost}");
         assert_eq!(nodes.keys(0).len(), 2, "the other locks stay until their validity ends");
         sleep(ms(900)).await;
         nodes.assert_nothing_left();
@@ -120,9 +120,10 @@ async fn invalid_set_is_rejected_before_anything_is_sent() {
         (redlock.mutex_all(["a", ""]), "resource is \"\", but must be at least 1 byte"),
         (numbers(2).ttl(Duration::ZERO), "ttl is 0ns, but must be at least 1ms"),
     ] {
-        for error in
-            [mutex.acquire().await.expect_err("invalid"), mutex.try_acquire().await.expect_err("invalid")]
-        {
+        for error in [
+            mutex.acquire().await.expect_err("invalid"),
+            mutex.try_acquire().await.unless_held().expect_err("invalid"),
+        ] {
             assert_eq!(error.to_string(), message);
         }
     }
@@ -156,7 +157,7 @@ impl Holders {
         assert!(guard.is_valid(), "a lock was lost before the last one was acquired");
         let mut holders = self.0.borrow_mut();
         for resource in resources {
-            let other = holders.get(resource).filter(|former| former.is_valid());
+            let other = holders.get(resource).filter(|former| !former.remaining().is_zero());
             assert!(other.is_none(), "two holders of {resource}: {other:?}");
         }
         holders.extend(resources.iter().map(|resource| (*resource, guard.handle())));
@@ -219,7 +220,7 @@ fn heavy_one_of_several_competing_tries_succeeds() {
                         sleep(delay).await;
                         nodes.reconnect(&redlock);
                     };
-                    join(mutex.try_acquire(), arriving).await.0.expect("all nodes answer")
+                    join(mutex.try_acquire(), arriving).await.0.unless_held().expect("all nodes answer")
                 }
             });
             let tried = join_all(tries.collect::<Vec<_>>()).await;
@@ -308,7 +309,7 @@ async fn set_takes_a_lock_again_that_it_lost_while_waiting() {
     sleep(Duration::from_secs(5)).await;
     drop(second);
     let _set = set.await.expect("no panic").expect("its turn");
-    assert!(other.mutex("a").try_acquire().await.expect("a quorum").is_none(), "two holders");
+    assert!(other.mutex("a").try_acquire().await.is_err_and(|error| error.is_held()), "two holders");
 }
 
 #[tokio::test(start_paused = true)]
@@ -316,6 +317,6 @@ async fn try_of_a_set_fails_if_its_first_lock_has_ended() {
     let nodes = MemoryNodes::new(1);
     nodes.delay(0, Duration::from_millis(160));
     let set = nodes.redlock().mutex_all(["a", "b"]).hold_at_most(Duration::from_millis(300));
-    let result = set.try_acquire().await;
+    let result = set.try_acquire().await.unless_held();
     assert!(matches!(result, Err(AcquireError::TooLate(_))), "{result:?}");
 }

@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, try_join_all};
 use harness::{Cluster, LONG_TTL, promptly};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{
-    AnyLock, Election, Guard, LockHandle, LossCause, Once, OnceJob, Redlock, Renewal, RunError,
+    AnyLock, Election, Guard, LockHandle, LossCause, Once, OnceJob, Redlock, Renewal, RunError, Tried,
 };
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
@@ -306,7 +306,7 @@ async fn cancel_with(worker: &Redlock, inner: impl Into<AnyLock>) -> LockHandle 
 async fn handle_of_an_inner_lock_reports_the_outer_cause() {
     let worker = MemoryNodes::new(3).redlock();
     let inner = cancel_with(&worker, worker.mutex("inner")).await;
-    assert_eq!((inner.loss_cause(), inner.is_valid()), (Some(LossCause::HoldAtMost), false));
+    assert_eq!((inner.loss_cause(), inner.remaining()), (Some(LossCause::HoldAtMost), ms(0)));
     inner.extend(secs(5)).await.expect_err("lost");
     sleep(2 * MARGIN).await;
     assert_eq!(inner.loss_cause(), Some(LossCause::HoldAtMost));
@@ -314,11 +314,11 @@ async fn handle_of_an_inner_lock_reports_the_outer_cause() {
 
 /// So a process that exits now leaves no key.
 #[tokio::test(start_paused = true)]
-async fn default_margin_of_a_limit_delays_no_release() {
+async fn tiny_margin_delays_no_release() {
     let nodes = MemoryNodes::new(1);
     let worker = nodes.redlock();
     let inner = worker.mutex("inner").run(|_| pending::<()>());
-    worker.mutex("outer").hold_at_most(secs(3)).run(|_| inner).await.expect_err("lost");
+    worker.mutex("outer").hold_at_most(secs(3)).margin(ms(5)).run(|_| inner).await.expect_err("lost");
     assert_eq!(nodes.keys(0), ["redlock:outer"]);
 }
 
@@ -341,7 +341,7 @@ async fn inner_lock_keeps_its_own_limits() {
     let (short, long) = (worker(), worker());
     // The work is cancelled after 1 s, and the margin ends after 3 s.
     for (worker, inner, end) in [
-        (&short, short.mutex("inner").hold_at_most(secs(2)), secs(2)),
+        (&short, short.mutex("inner").hold_at_most(secs(2)).margin(ms(500)), secs(2)),
         (&long, long.mutex("inner").ttl(secs(2)).hold_at_least(secs(8)), secs(8)),
     ] {
         let start = Instant::now();
@@ -370,7 +370,7 @@ async fn next_holder_of_the_outer_lock_finds_the_inner_one_free() {
             };
             run(&first).await.expect_err("the first run hangs");
             let retry = run(&if is_local { first } else { nodes.redlock() }).await;
-            assert!(matches!(retry, Ok(Once::Ran(Ok(Some(()))))), "{margin:?}, {is_local}: {retry:?}");
+            assert!(matches!(retry, Ok(Once::Ran(Ok(Tried::Ran(()))))), "{margin:?}, {is_local}: {retry:?}");
         }
     }
 }
@@ -467,7 +467,7 @@ async fn loss_of_the_inner_lock_releases_the_outer_one_at_once() {
     let worker = nodes.redlock();
     let inner = worker.mutex("inner").hold_at_most(secs(3)).margin(MARGIN).run(|_| pending::<()>());
     let result = worker.mutex("outer").run(|_| inner).await;
-    assert!(matches!(result, Ok(Err(RunError::Lost))), "{result:?}");
+    assert!(matches!(result, Ok(Err(RunError::Lost(_)))), "{result:?}");
     assert_eq!(nodes.keys(0), ["redlock:inner"]);
 }
 
@@ -522,7 +522,7 @@ async fn last_key_of_an_inner_lock_stays_for_the_margin() {
     let nodes = MemoryNodes::like_production(3, 1);
     let worker = nodes.redlock();
     let lose_keys = sleep(ms(500)).map(|()| {
-        nodes.evict(1, "inner");
+        nodes.lose_on(1, "inner");
         nodes.restart_empty(2);
     });
     tokio::join!(cancel_with(&worker, worker.mutex("inner")), lose_keys);

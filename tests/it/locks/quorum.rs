@@ -1,7 +1,7 @@
 //! A lock needs a majority of all configured nodes. These tests let another client take every subset of one to five nodes, and
 //! read the results from the servers.
 
-use harness::{Cluster, FOREIGN, SHORT_WAIT, promptly};
+use harness::{Cluster, FOREIGN, SHORT_WAIT, UnlessHeld, promptly};
 use redlock_quorum::{AcquireError, Redlock};
 
 /// Guarantee: Failed nodes
@@ -30,7 +30,7 @@ async fn try_with_nodes_taken(cluster: &Cluster, redlock: &Redlock, nodes: usize
     let free = nodes - taken.len();
     cluster.take(taken.iter().copied(), &key).await;
 
-    let tried = promptly(redlock.mutex(&resource).try_acquire()).await.expect(&story);
+    let tried = promptly(redlock.mutex(&resource).try_acquire()).await.unless_held().expect(&story);
     assert_eq!(tried.is_some(), free > nodes / 2, "{story}");
     if let Some(guard) = tried {
         let release = promptly(guard.release()).await;
@@ -59,7 +59,7 @@ async fn split_vote_has_no_holder_and_try_acquire_returns() {
     for (node, server) in cluster.servers.iter().enumerate() {
         server.set("redlock:split", &format!("stranger-{node}")).await;
     }
-    let tried = promptly(redlock.mutex("split").try_acquire()).await.expect("all nodes answer");
+    let tried = promptly(redlock.mutex("split").try_acquire()).await.unless_held().expect("all nodes answer");
     assert!(tried.is_none());
     let inspection = redlock.mutex("split").inspect().await.expect("all nodes answer");
     assert!(!inspection.by_majority(), "{inspection}");
@@ -98,7 +98,7 @@ async fn try_acquire_with_half_of_the_nodes_taken_gives_up() {
     let cluster = Cluster::start(2).await;
     let redlock = cluster.redlock().await;
     cluster.take([1], "redlock:half").await;
-    let tried = promptly(redlock.mutex("half").try_acquire()).await.expect("all nodes answer");
+    let tried = promptly(redlock.mutex("half").try_acquire()).await.unless_held().expect("all nodes answer");
     assert!(tried.is_none());
     let attempts = cluster.servers[0].calls("set").await;
     assert!(attempts <= 10, "{attempts} attempts");

@@ -38,14 +38,14 @@ async fn unrenewed_lock_reports_its_loss_before_the_end(backend: Backend) {
     assert!(tried(theirs.mutex("a")).await.is_none());
 
     promptly(guard.lost()).await;
-    assert!(guard.remaining() <= ms(5), "the loss was reported too early: {guard:?}");
-    // 1 s minus 12 ms of drift and 5 ms of margin.
+    assert!(guard.remaining() <= ttl / 10, "the loss was reported too early: {guard:?}");
+    // 1 s minus 12 ms of drift and 98.8 ms of margin.
     backend.assert_eq_in_memory(
         (start.elapsed(), handle.is_valid(), handle.remaining()),
-        (ms(983), true, ms(5)),
+        (ms(890), false, ms(98)),
     );
-    sleep(ms(5)).await;
-    assert!(!guard.is_valid() && !handle.is_valid());
+    sleep(guard.remaining()).await;
+    assert!(guard.remaining().is_zero() && handle.remaining().is_zero());
     assert!(matches!(guard.extend(ttl).await, Err(ExtendError::Lost)), "a lost lock is valid again");
     // The keys are released at the end of the validity, before they would expire.
     nodes.assert_nothing_left().await;
@@ -62,7 +62,7 @@ async fn release_does_not_delete_the_lock_of_the_next_holder(backend: Backend) {
     promptly(guard.lost()).await;
     let next = acquired(theirs.mutex("a")).await;
 
-    assert!(!guard.is_valid());
+    assert!(guard.remaining().is_zero());
     let release = released(guard).await;
     assert!(matches!(release, Err(ReleaseError::TakenOver(_))), "{release:?}");
     assert!(next.is_valid());
@@ -77,7 +77,7 @@ async fn deleted_lock_is_lost_and_not_restored(backend: Backend) {
         nodes.delete("a").await;
         // At the next renewal, at the latest.
         backend.within(ttl / 3, guard.lost()).await;
-        assert!(!guard.is_valid(), "the lock is valid although a majority has no key");
+        assert!(guard.remaining().is_zero(), "the lock is valid although a majority has no key");
         nodes.assert_nothing_left().await;
         let next = tried(theirs.mutex("a")).await.expect("free");
         assert!(matches!(released(guard).await, Err(ReleaseError::TakenOver(_))));
@@ -110,7 +110,7 @@ async fn clock_ends_a_lock_without_a_timer() {
     let guard = nodes.redlock().mutex("a").ttl(secs(1)).acquire().await.expect("free");
     // The whole process is paused for longer than the ttl. No timer runs during the pause, and all of them run after it.
     tokio::time::advance(secs(5)).await;
-    assert!(!guard.is_valid(), "the lock is valid after a long pause");
+    assert!(guard.remaining().is_zero(), "the lock is valid after a long pause");
     timeout(Duration::ZERO, guard.lost()).await.expect("the loss is reported at once");
     assert!(guard.ensure_valid_for(ms(1)).is_err());
 }
@@ -125,16 +125,13 @@ async fn forgotten_guard_ends_unless_it_is_renewed() {
     std::mem::forget(bounded.acquire().await.expect("free"));
 
     sleep(secs(2)).await;
-    assert!(theirs.mutex("a").try_acquire().await.expect("answered").is_some(), "the lock outlives its ttl");
+    assert!(theirs.mutex("a").try_acquire().await.is_ok(), "the lock outlives its ttl");
     assert!(
-        theirs.mutex("b").try_acquire().await.expect("answered").is_none(),
+        theirs.mutex("b").try_acquire().await.is_err_and(|error| error.is_held()),
         "the lock was not renewed until its limit"
     );
-    // One millisecond more for the renewal task, which wakes at the same moment.
-    sleep(secs(3) + ms(1)).await;
-    assert!(
-        theirs.mutex("b").try_acquire().await.expect("answered").is_some(),
-        "the lock outlives its limit"
-    );
+    // The margin follows the limit.
+    sleep(secs(3) + ms(100)).await;
+    assert!(theirs.mutex("b").try_acquire().await.is_ok(), "the lock outlives its limit");
     nodes.assert_nothing_left();
 }

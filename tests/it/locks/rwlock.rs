@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{OptionFuture, join_all, try_join_all};
 use harness::cluster::RedisCluster;
-use harness::{Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, over, promptly, renewed, until};
+use harness::{Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, UnlessHeld, over, promptly, renewed, until};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Guard, Mutex, Redlock, Renewal};
 use tokio::time::{Instant, sleep};
@@ -21,7 +21,7 @@ const TTL: Duration = Duration::from_secs(10);
 const AT_ONCE: Duration = Duration::from_millis(10);
 
 async fn is_free(lock: Mutex) -> bool {
-    let guard = lock.try_acquire().await.expect("a quorum");
+    let guard = lock.try_acquire().await.unless_held().expect("a quorum");
     OptionFuture::from(guard.map(Guard::release)).await.map(|release| release.expect("held")).is_some()
 }
 
@@ -92,13 +92,13 @@ async fn reader_right_after_a_writer_of_its_client_is_not_denied() {
                         () = until("the writer waits", async || cluster.servers[0].ask(&list).await) => {}
                     }
                 }
-                "failed try" => assert!(lock.write().try_acquire().await.expect("a quorum").is_none()),
+                "failed try" => assert!(lock.write().try_acquire().await.is_err_and(|error| error.is_held())),
                 _ => {
                     reader.release().await.expect("held");
                     drop(lock.write().await.expect("free"));
                 }
             }
-            if lock.read().try_acquire().await.expect("a quorum").is_none() {
+            if lock.read().try_acquire().await.is_err_and(|error| error.is_held()) {
                 denied.push((servers, end));
             }
         }
@@ -277,7 +277,7 @@ async fn writer_that_has_lost_its_lock_blocks_nobody() {
             _ => writer.await.inspect(|_| nodes.lose("a")),
         };
         let _reader = nodes.redlock().rwlock("a").read().acquire_timeout(TTL * 2).await.expect(ending);
-        assert!(!guard.expect("free").is_valid(), "{ending}");
+        assert!(guard.expect("free").remaining().is_zero(), "{ending}");
     }
 }
 
@@ -300,7 +300,7 @@ async fn force_release_ends_all_readers_and_frees_the_gate() {
     lock.read().force_release().await.expect("a quorum");
     let next = lock.read().await.expect("free");
     sleep(TTL / 2).await;
-    assert!(!former.is_valid() && next.is_valid());
+    assert!(former.remaining().is_zero() && next.is_valid());
     drop(next);
     let _writer = lock.write().await.expect("free");
     lock.write().force_release().await.expect("a quorum");
@@ -315,7 +315,7 @@ async fn shutdown_reports_each_side_without_its_gate() {
     let mut left = redlock.shutdown(Duration::ZERO).await;
     left.sort();
     assert_eq!(left, ["redlock:a", "redlock:b"]);
-    assert!(!guards.iter().any(Guard::is_valid));
+    assert!(guards.iter().all(|guard| guard.remaining().is_zero()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -431,13 +431,13 @@ async fn blocking_readers_exclude_writers() {
     let test = tokio::task::spawn_blocking(|| {
         let lock = builder.connect_blocking().expect("reachable").rwlock("a");
         let readers = [(); 2].map(|()| lock.read().expect("free"));
-        assert!(lock.writer().try_acquire().expect("a quorum").is_none());
+        assert!(lock.writer().try_acquire().is_err_and(|error| error.is_held()));
         drop(readers);
         let writer = lock.write().expect("free");
-        assert!(lock.reader().try_acquire().expect("a quorum").is_none());
+        assert!(lock.reader().try_acquire().is_err_and(|error| error.is_held()));
         drop(writer);
         let _writer = lock.fenced_write().expect("free");
-        assert!(lock.reader().try_acquire().expect("a quorum").is_none());
+        assert!(lock.reader().try_acquire().is_err_and(|error| error.is_held()));
     });
     promptly(test).await.expect("no panic");
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use futures::future::{join, join_all, try_join_all};
 use harness::rewriter::Rewriter;
 use harness::size::sized;
-use harness::{Cluster, LONG_TTL, SILENT, Server, over, promptly, until};
+use harness::{Cluster, LONG_TTL, SILENT, Server, UnlessHeld, over, promptly, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultPlan, MemoryNodes, Partition};
-use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, RunError, Semaphore, WaitBy};
+use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, RunError, Semaphore, Tried, WaitBy};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{ONE_SEED, counted_client, in_paused_time, ms, reset_stats, seeds};
+use crate::common::{ONE_SEED, RELEASE_SCRIPT, counted_client, in_paused_time, ms, reset_stats, seeds};
 
 #[tokio::test(start_paused = true)]
 async fn permits_are_ordinary_locks_of_at_most_n_holders() {
@@ -27,8 +27,8 @@ async fn permits_are_ordinary_locks_of_at_most_n_holders() {
     }
     assert_eq!(nodes.keys(0), ["redlock:semaphore:a:1", "redlock:semaphore:a:2", "redlock:semaphore:a:3"]);
     for semaphore in [&one, &other] {
-        assert!(semaphore.try_acquire().await.expect("answered").is_none());
-        assert_eq!(semaphore.try_run(async |_| ()).await.expect("answered"), None);
+        assert!(semaphore.try_acquire().await.is_err_and(|error| error.is_held()));
+        assert_eq!(semaphore.try_run(async |_| ()).await.expect("answered"), Tried::Held);
     }
     let seen = one.inspect().await.expect("answered");
     let mut holders: Vec<_> = seen.iter().filter_map(|permit| permit.holder()).collect();
@@ -42,7 +42,7 @@ async fn permits_are_ordinary_locks_of_at_most_n_holders() {
         one.inspect().await.expect("answered").iter().filter(|permit| permit.by_majority()).count(),
         2
     );
-    assert!(other.try_acquire().await.expect("answered").is_some());
+    assert!(other.try_acquire().await.is_ok());
     drop(guards);
     nodes.assert_nothing_left();
 }
@@ -97,7 +97,7 @@ async fn invalid_semaphore_is_rejected_before_anything_is_sent() {
     ] {
         let errors = [
             semaphore.acquire().await.expect_err("invalid").to_string(),
-            semaphore.try_acquire().await.expect_err("invalid").to_string(),
+            semaphore.try_acquire().await.unless_held().expect_err("invalid").to_string(),
             semaphore.inspect().await.expect_err("invalid").to_string(),
         ];
         assert_eq!(errors, [message; 3]);
@@ -113,7 +113,7 @@ async fn semaphores_with_similar_names_are_independent() {
     let waiting = short.acquire();
     let mut waiting = std::pin::pin!(waiting);
     assert!(futures::poll!(&mut waiting).is_pending());
-    let _other = long.try_acquire().await.expect("answered").expect("another semaphore");
+    let _other = long.try_acquire().await.expect("another semaphore");
     drop(guard);
     drop(waiting.await.expect("free again"));
 }
@@ -142,7 +142,7 @@ async fn callers_above_max_waiters_are_refused() {
             }
         }
         sleep(ms(10)).await;
-        assert!(other.semaphore("a", 1).try_acquire().await.expect("answered").is_some());
+        assert!(other.semaphore("a", 1).try_acquire().await.is_ok());
     }
 }
 
@@ -238,14 +238,14 @@ fn most_holders_under_faults(seed: u64, permits: &[usize]) -> usize {
                 let patience =
                     if random.random_bool(0.3) { ms(random.random_range(0..300)) } else { Duration::MAX };
                 let acquired = match random.random_bool(0.2) {
-                    true => semaphore.try_acquire().await.ok().flatten(),
+                    true => semaphore.try_acquire().await.ok(),
                     false => timeout(patience, semaphore.acquire())
                         .await
                         .ok()
                         .map(|guard| guard.expect("it waits")),
                 };
                 let Some(guard) = acquired else { continue };
-                holders.borrow_mut().retain(LockHandle::is_valid);
+                holders.borrow_mut().retain(|holder| !holder.remaining().is_zero());
                 holders.borrow_mut().push(guard.handle());
                 most.set(most.get().max(holders.borrow().len()));
                 sleep(ms(random.random_range(0..400))).await;
@@ -308,7 +308,11 @@ fn heavy_n_clients_that_try_at_once_get_n_permits() {
                             sleep(delay).await;
                             nodes.reconnect(&redlock);
                         };
-                        join(semaphore.try_acquire(), arriving).await.0.expect("all nodes answer")
+                        join(semaphore.try_acquire(), arriving)
+                            .await
+                            .0
+                            .unless_held()
+                            .expect("all nodes answer")
                     }
                 })
                 .collect();
@@ -331,7 +335,7 @@ fn heavy_burst_of_tries_gets_all_permits() {
             nodes.delay(0, ms(1));
             let semaphores: Vec<_> = (0..clients).map(|_| nodes.redlock().semaphore("a", PERMITS)).collect();
             let tried = join_all(semaphores.iter().cycle().take(PERMITS).map(Semaphore::try_acquire)).await;
-            let acquired = tried.iter().filter(|tried| matches!(tried, Ok(Some(_)))).count();
+            let acquired = tried.iter().filter(|tried| tried.is_ok()).count();
             assert_eq!(acquired, PERMITS, "{clients} clients, {ONE_SEED}={seed}");
         });
     }
@@ -461,7 +465,7 @@ async fn lost_permit_stops_the_work() {
         std::future::pending::<()>().await;
     });
     let ran = timeout(ms(20_000), ran).await.expect("the loss is reported at the next renewal");
-    assert!(matches!(ran, Err(RunError::Lost)));
+    assert!(matches!(ran, Err(RunError::Lost(_))));
     nodes.assert_nothing_left();
 }
 
@@ -515,7 +519,7 @@ async fn waiter_joins_polls_and_leaves_all_wait_lists_together() {
     const PERMITS: usize = 256;
     let cluster = Cluster::start_with(1, &SILENT).await;
     let (server, _guards) = (&cluster.servers[0], take_all(&cluster, PERMITS).await);
-    let semaphore = cluster.redlock().await.semaphore("a", PERMITS);
+    let semaphore = counted_client(cluster.builder()).await.semaphore("a", PERMITS);
     server.type_in::<()>("CONFIG RESETSTAT").await;
     let waiting = tokio::spawn(semaphore.acquire());
     until("three polls of each permit", async || server.calls("zadd").await >= 4 * PERMITS as u64).await;
@@ -537,7 +541,7 @@ async fn server_that_refuses_batches_gets_one_command_for_each_permit() {
     let scripts = [
         include_str!("../../../src/node/redis/scripts/inspect.lua"),
         include_str!("../../../src/node/redis/scripts/join_wait_list.lua"),
-        include_str!("../../../src/node/redis/scripts/release.lua"),
+        RELEASE_SCRIPT,
     ];
     // The permissions, the address, and whether the client is notified.
     let conditions = [
@@ -557,7 +561,7 @@ async fn server_that_refuses_batches_gets_one_command_for_each_permit() {
         }
         let redlock = over([format!("redis://app:secret@{address}")]).connect().await.expect("it replies");
         let semaphore = redlock.semaphore("a", PERMITS).ttl(LONG_TTL);
-        assert!(promptly(semaphore.try_acquire()).await.expect("it replies").is_none());
+        assert!(promptly(semaphore.try_acquire()).await.is_err_and(|error| error.is_held()));
 
         server.type_in::<()>("CONFIG RESETSTAT").await;
         let waiting = tokio::spawn(semaphore.acquire());
@@ -573,7 +577,7 @@ async fn server_that_refuses_batches_gets_one_command_for_each_permit() {
         until("it has left the lists", async || wait_lists(server).await == 0).await;
         promptly(guard.release()).await.expect("held");
 
-        guards.extend(promptly(semaphore.try_acquire()).await.expect("it replies"));
+        guards.extend(promptly(semaphore.try_acquire()).await.unless_held().expect("it replies"));
         assert_eq!(guards.len(), PERMITS, "the last free permit");
         drop(guards);
         cluster.assert_nothing_left().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use harness::promptly;
 use redlock_quorum::testing::{MemoryNodes, Partition};
-use redlock_quorum::{LockHandle, Redlock, RunError};
+use redlock_quorum::{LockHandle, Once, Redlock, RunError};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -52,11 +52,24 @@ async fn run(kind: &'static str, redlock: &Redlock) -> JoinHandle<Option<RunErro
 /// Starts a waiter for each resource. Each one returns how long it has waited.
 fn waiters(redlock: &Redlock, resources: &[&str]) -> Vec<JoinHandle<Duration>> {
     let start = Instant::now();
-    let waiter = |resource| {
-        let waited = redlock.mutex(resource).run(move |_| async move { start.elapsed() });
-        tokio::spawn(async { waited.await.expect("the lock becomes free") })
+    // It fails, so that a job leaves no record.
+    let work = move |_| async move { Err::<(), _>(start.elapsed()) };
+    let wait = move |redlock: Redlock, resource: String| async move {
+        let job = redlock.once("a").wait();
+        let job = match &*resource {
+            "once:a:1" => job.slot("1"),
+            "once:a" => job.slot("2").no_overlap(),
+            "semaphore:a:1" => return redlock.semaphore("a", 1).run(work).await,
+            _ => return redlock.mutex(resource).run(work).await,
+        };
+        let Once::Ran(waited) = job.run(work).await? else { panic!("{resource} is not done") };
+        Ok(waited)
     };
-    resources.iter().map(|resource| waiter(resource.to_string())).collect()
+    let waiter = |resource: &&str| {
+        let waited = wait(redlock.clone(), resource.to_string());
+        tokio::spawn(async { waited.await.expect("the lock becomes free").expect_err("the time") })
+    };
+    resources.iter().map(waiter).collect()
 }
 
 async fn assert_start_when_the_validity_ends(waiters: Vec<JoinHandle<Duration>>, kind: &str) {
@@ -169,11 +182,9 @@ async fn waiter_that_sees_all_nodes_restart_lets_the_validity_end() {
 
 /// Guarantee: Time to stop
 #[tokio::test(start_paused = true)]
-async fn hold_at_most_shortens_the_margin_only_at_its_limit() {
-    let (tenth, short) = (VALIDITY / 10, Duration::from_millis(5));
-    for (limit, has_outage, margin) in
-        [(60 * SECOND, true, tenth), (60 * SECOND, false, short), (SECOND / 10, false, short)]
-    {
+async fn hold_at_most_leaves_the_same_margin_as_an_outage() {
+    let margin = VALIDITY / 10;
+    for (limit, has_outage) in [(60 * SECOND, true), (60 * SECOND, false), (SECOND / 10, false)] {
         let nodes = MemoryNodes::new(1);
         let guard = nodes.redlock().mutex("a").hold_at_most(limit).await.expect("free");
         let start = Instant::now();
@@ -181,7 +192,7 @@ async fn hold_at_most_shortens_the_margin_only_at_its_limit() {
             nodes.stop(0);
         }
         guard.lost().await;
-        let (end, remaining) = (if has_outage { VALIDITY } else { limit }, guard.remaining());
+        let (end, remaining) = (if has_outage { VALIDITY } else { limit + margin }, guard.remaining());
         assert_eq!(start.elapsed() + remaining, end);
         assert!(margin.abs_diff(remaining) < Duration::from_millis(1), "{limit:?}: {remaining:?} to stop");
     }
@@ -262,7 +273,7 @@ async fn run_that_loses_one_lock_keeps_the_others() {
                 "set" => redlock.mutex_all(resources).run(work).await.err(),
                 _ => redlock.once("a").slot("1").no_overlap().run(work).await.err(),
             };
-            assert!(matches!(error, Some(RunError::Lost)), "{kind}");
+            assert!(matches!(error, Some(RunError::Lost(_))), "{kind}");
             assert_start_when_the_validity_ends(both, kind).await;
             nodes.assert_nothing_left();
         }
@@ -302,7 +313,7 @@ async fn guard_dropped_after_run_until_lost_keeps_its_keys() {
                     _ = futures::future::select(Box::pin(sleep(VALIDITY - SECOND / 2)), Box::pin(work)).await;
                 }
             }
-            assert!(guard.is_lost() && guard.handle().is_lost() && guard.is_valid(), "{kind}");
+            assert!(guard.is_lost() && guard.handle().is_lost() && !guard.remaining().is_zero(), "{kind}");
             waiters
         };
         assert_start_when_the_validity_ends(waiters, kind).await;
@@ -400,7 +411,7 @@ async fn client_whose_jobs_all_hang_lets_another_client_go_next() {
     }
     sleep(SECOND / 2).await;
     let waited = waiters(&nodes.redlock(), &["a"]).remove(0).await.expect("no panic");
-    assert!(waited < SECOND, "after {waited:?}");
+    assert!(waited < SECOND + VALIDITY / 10, "after {waited:?}");
 }
 
 /// Guarantee: Time to stop
@@ -414,7 +425,7 @@ async fn blocking_run_after_a_loss_keeps_its_keys() {
             "plain" => redlock.mutex(name).run(|_| redlock.shutdown(Duration::ZERO)),
             _ => redlock.fenced_mutex(name).run(|_| redlock.shutdown(Duration::ZERO)),
         };
-        assert!(matches!(ran, Err(RunError::Lost)), "{ran:?}");
+        assert!(matches!(ran, Err(RunError::Lost(_))), "{ran:?}");
         drop(redlock);
         assert!(cluster.servers[0].expiry(&format!("redlock:{name}")).await.is_some(), "{name}");
     }

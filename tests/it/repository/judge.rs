@@ -86,16 +86,3 @@ fn valid_guard_above_the_limit_is_an_overlap() {
         assert_eq!(violations(&record.holds).len(), 1, "{kind:?}");
     }
 }
-
-#[test]
-fn exception_covers_neither_later_guards_nor_tokens() {
-    for (token, found) in [(8, 0), (7, 1)] {
-        let mut record = Record::default();
-        acquire(&mut record, "a", Kind::Fenced, Some(7), true);
-        record.excuse_current_guards();
-        for (token, found) in [(token, found), (9, found + 1)] {
-            acquire(&mut record, "a", Kind::Fenced, Some(token), true);
-            assert_eq!((record.excused, violations(&record.holds).len()), (1, found));
-        }
-    }
-}

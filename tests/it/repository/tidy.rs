@@ -243,7 +243,7 @@ pub(crate) fn read(path: impl AsRef<Path>) -> String {
 }
 
 /// The paths of all files, relative to the repository.
-fn repository_files() -> Vec<PathBuf> {
+pub(crate) fn repository_files() -> Vec<PathBuf> {
     let (mut found, mut open) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(path) = open.pop() {
         if root().join(&path).is_dir() {

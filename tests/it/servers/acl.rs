@@ -5,7 +5,7 @@ mod repair;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use harness::{Cluster, PROMPT, SHORT_TTL, Server, is_redis_6, over, promptly, renewed, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, Server, UnlessHeld, is_redis_6, over, promptly, renewed, until};
 use redlock_quorum::{AcquireError, ConnectError, Guard, NodeConfig, Redlock, RedlockBuilder, ReleaseError};
 
 /// Long enough that no lock expires during a test.
@@ -227,7 +227,7 @@ async fn each_documented_right_is_needed() {
         assert!(documented_line().contains(&format!(" {right} ")), "{right}");
         let cluster = with_the_user(1, &documented_line().replace(&format!(" {right} "), " ")).await;
         let redlock = as_locks(&cluster).connect().await.expect("a majority");
-        let missed = match redlock.mutex("a").ttl(TTL / 2).try_acquire().await {
+        let missed = match redlock.mutex("a").ttl(TTL / 2).try_acquire().await.unless_held() {
             Err(error) => {
                 assert!(words(&error)[0].starts_with("refused (NOPERM"), "{error:#}");
                 "acquire"
@@ -259,8 +259,12 @@ async fn releases_refused_as_a_batch_are_sent_one_by_one() {
         // The servers do not report changed keys, because that can need extra script calls.
         let cluster = without(1, "client|tracking").await;
         // A refused release is repeated after the `node_timeout`, and would then be counted again.
-        let redlock =
-            as_locks(&cluster).node_timeout(Duration::from_secs(3)).connect().await.expect("a majority");
+        let redlock = as_locks(&cluster)
+            .node_timeout(Duration::from_secs(3))
+            .own_thread(false)
+            .connect()
+            .await
+            .expect("a majority");
         let server = &cluster.servers[0];
         let guards = join_all(["a", "b"].map(|resource| {
             let mutex = redlock.mutex(resource);
@@ -294,7 +298,7 @@ async fn each_documented_right_is_needed_for_fencing_tokens() {
         // A node reads its clock only if a token is much larger than the last one. So reset the last one.
         cluster.servers[0].type_in::<()>("HSET redlock#node high_water 0 floor 0").await;
         let redlock = as_locks(&cluster).connect().await.expect("a majority");
-        match redlock.fenced_mutex("a").try_acquire().await {
+        match redlock.fenced_mutex("a").try_acquire().await.unless_held() {
             Err(error) => {
                 let is_told = words(&error)[0].starts_with("refused (NOPERM") || right == "+info";
                 assert!(is_told, "without {right}: {error:#}");
@@ -306,6 +310,10 @@ async fn each_documented_right_is_needed_for_fencing_tokens() {
                 let error = redlock.bootstrap().await.expect_err(right);
                 assert!(format!("{error:#}").contains("refused (NOPERM"), "without {right}: {error:#}");
             }
+        }
+        // The thread of the client releases a guard after its drop.
+        if right == "+hdel" {
+            crate::common::all_executed(&redlock).await;
         }
         let left = cluster.servers[0].value("redlock:a").await;
         assert!(left.is_none() || right == "+info", "without {right}, {left:?} is left");
@@ -322,7 +330,7 @@ async fn key_outside_the_acl_pattern_is_refused_with_the_reason() {
     let words = words(&error);
     let refused = words.iter().filter(|said| said.starts_with("refused (NOPERM: ")).count();
     assert!(refused >= 2, "{words:?}");
-    assert!(redlock.mutex("a").try_acquire().await.expect("the user has this right").is_some());
+    assert!(redlock.mutex("a").try_acquire().await.is_ok());
 }
 
 #[tokio::test]

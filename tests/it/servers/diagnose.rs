@@ -174,12 +174,9 @@ mod command {
     #[test]
     fn wrong_variable_is_named_in_the_error() {
         for (nodes, expected) in [
-            (":18101", "REDLOCK_NODES is \":18101\", but must be with a host before the port"),
-            (
-                "127.0.0.1:1;127.0.0.1:2",
-                "REDLOCK_NODES is \"127.0.0.1:1;127.0.0.1:2\", but must be one address, or",
-            ),
-            ("a?appendfsync_always=x", "appendfsync_always is \"x\", but must be true or false"),
+            (":18101", "REDLOCK_NODES is \"***\", but must be with a host before the port"),
+            ("127.0.0.1:1;127.0.0.1:2", "REDLOCK_NODES is \"***\", but must be one address, or"),
+            ("a?appendfsync_always=x", "appendfsync_always is \"***\", but must be true or false"),
         ] {
             let (code, text) = status(&[("REDLOCK_NODES", nodes)], &[]);
             assert!(code == 125 && text.contains(expected), "{text}");

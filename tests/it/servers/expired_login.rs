@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use harness::{SHORT_TTL, Server, over, promptly, renewed};
+use harness::{SHORT_TTL, Server, UnlessHeld, over, promptly, renewed};
 use redlock_quorum::{NodeConfig, Redlock};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -89,7 +89,7 @@ async fn holder_logs_in_again_and_keeps_its_locks() {
 async fn first_try_after_the_expiry_succeeds() {
     let proxied = Proxied::start().await;
     proxied.expire_logins().await;
-    let tried = promptly(proxied.redlock.mutex("export").try_acquire()).await;
+    let tried = promptly(proxied.redlock.mutex("export").try_acquire()).await.unless_held();
     assert!(tried.expect("a second attempt").is_some());
 }
 

@@ -1,4 +1,4 @@
-//! Tests the servers that `deploy/redis-cluster` starts: with the launcher, and in containers. They can vote at once, even after
+//! Tests the servers that `deploy/redis-cluster` starts: with the launcher, and in containers. They can vote at once after
 //! a restart, because they write every change to disk before they answer. The client relies on that only if the addresses contain
 //! `appendfsync_always`.
 
@@ -9,8 +9,8 @@ use std::process::{Child, Command, Stdio};
 use crate::repository::tidy::read;
 use harness::pausable::PausableClient;
 use harness::process::{Directory, Process, command_without_settings, free_port, spawn_watchdog};
-use harness::{LONG_TTL, SHORT_TTL, promptly, until};
-use redlock_quorum::{AcquireError, NodeConfig, Once, Redlock, RedlockBuilder, RestartProtection};
+use harness::{LONG_TTL, SHORT_TTL, UnlessHeld, promptly, until};
+use redlock_quorum::{AcquireError, NodeConfig, Once, Redlock, RedlockBuilder};
 
 /// Servers that the launcher has started. They end with the test, even if its process is killed.
 struct Launched {
@@ -84,8 +84,7 @@ fn launcher() -> &'static Path {
 }
 
 fn builder(nodes: &[String]) -> RedlockBuilder {
-    // A node that cannot vote would stay so for longer than the time limits of the tests.
-    Redlock::builder().nodes(nodes.to_vec()).ttl(LONG_TTL).max_ttl(LONG_TTL)
+    Redlock::builder().nodes(nodes.to_vec()).ttl(SHORT_TTL).max_ttl(SHORT_TTL)
 }
 
 async fn client(nodes: &[String]) -> Redlock {
@@ -97,8 +96,7 @@ async fn launched_servers_can_vote_at_once_after_a_restart() {
     let (launched, nodes) = Launched::start("3");
     let nodes: Vec<String> = nodes.split(',').map(str::to_owned).collect();
     let redlock = client(&nodes).await;
-    let guard =
-        promptly(redlock.mutex("job").try_acquire()).await.expect("all nodes can vote").expect("free");
+    let guard = promptly(redlock.mutex("job").try_acquire()).await.expect("free");
     until("all nodes can vote", async || redlock.diagnose().await.voting() == nodes.len()).await;
 
     launched.done(&["kill", "2"]);
@@ -113,14 +111,14 @@ async fn launched_servers_can_vote_at_once_after_a_restart() {
     .await;
     assert!(diagnosis.nodes()[1].can_vote(), "{diagnosis:#}");
     // The node still has the key from before its restart.
-    promptly(guard.extend(LONG_TTL)).await.expect("held");
+    promptly(guard.extend(SHORT_TTL)).await.expect("held");
     until("an answer of every node", async || guard.last_report().granted() == nodes.len()).await;
     promptly(guard.release()).await.expect("the lock was held");
 
     // Without `appendfsync_always` in the addresses, the client does not trust the same servers yet.
     let bare: Vec<String> = nodes.iter().map(|node| node.replace("?appendfsync_always=true", "")).collect();
     assert_ne!(bare, nodes);
-    let strict = builder(&bare).restart_protection(RestartProtection::Strict).connect();
+    let strict = builder(&bare).max_ttl(LONG_TTL).connect();
     let refused = promptly(strict).await.expect("all nodes are reachable").mutex("job").try_acquire().await;
     assert!(matches!(refused, Err(AcquireError::NotReady { .. })), "{refused:?}");
 }
@@ -129,7 +127,7 @@ async fn launched_servers_can_vote_at_once_after_a_restart() {
 #[tokio::test]
 async fn launched_server_with_a_torn_file_keeps_earlier_data() {
     let (launched, node) = Launched::start("1");
-    let short = || builder(std::slice::from_ref(&node)).ttl(SHORT_TTL).max_ttl(SHORT_TTL);
+    let short = || builder(std::slice::from_ref(&node));
     let job = async |redlock: &Redlock| redlock.once("earlier").slot("1").run(async |_lock| ()).await;
     let paused = PausableClient::connect(short()).await;
     assert_eq!(promptly(job(&paused)).await.expect("a quorum"), Once::Ran(()));
@@ -141,8 +139,9 @@ async fn launched_server_with_a_torn_file_keeps_earlier_data() {
     assert_eq!(launched.run(&["restart", "1"]).as_deref(), Some(""));
 
     let rival = promptly(short().connect()).await.expect("the server runs");
-    let attempt = promptly(rival.mutex("job").try_acquire()).await.expect("the server votes at once");
-    assert!(attempt.is_some() && !holder.is_valid());
+    let attempt =
+        promptly(rival.mutex("job").try_acquire()).await.unless_held().expect("the server votes at once");
+    assert!(attempt.is_some() && holder.remaining().is_zero());
     assert!(matches!(promptly(job(&rival)).await, Ok(Once::Skipped(_))));
     assert_eq!(rival.diagnose().await.findings(), []);
 }
@@ -178,7 +177,7 @@ async fn launcher_says_why_it_cannot_repair_a_file() {
 async fn launched_cluster_replaces_a_killed_master() {
     let (launched, address) = Launched::start("--cluster");
     // The masters of a new cluster wait for `max_ttl`.
-    let redlock = promptly(builder(&[address]).ttl(SHORT_TTL).max_ttl(SHORT_TTL).connect()).await;
+    let redlock = promptly(builder(&[address]).connect()).await;
     let redlock = redlock.expect("all nodes are reachable");
     drop(promptly(redlock.mutex("job").acquire()).await.expect("free"));
     let has_three = async |role: &str| launched.run(&["status"]).expect("it runs").matches(role).count() == 3;
@@ -194,7 +193,7 @@ async fn launched_cluster_replaces_a_killed_master() {
 #[tokio::test]
 async fn launched_cluster_grants_locks_without_one_master() {
     let (launched, address) = Launched::start("--cluster");
-    let redlock = promptly(builder(&[address]).ttl(SHORT_TTL).max_ttl(SHORT_TTL).connect()).await;
+    let redlock = promptly(builder(&[address]).connect()).await;
     let redlock = redlock.expect("all nodes are reachable");
     drop(promptly(redlock.mutex("before").acquire()).await.expect("free"));
     let ask = |node: u16, line: &str| {
@@ -284,7 +283,7 @@ fn mode(file: &Path) -> u32 {
 async fn container_server_can_vote_and_needs_the_password() {
     let container = Container::start(&[("REDLOCK_PASSWORD", "secret")]).await;
     let redlock = container.log_in("locks", "secret").await.expect("the password");
-    let guard = promptly(redlock.mutex("job").try_acquire()).await.expect("the node can vote").expect("free");
+    let guard = promptly(redlock.mutex("job").try_acquire()).await.expect("free");
     promptly(guard.release()).await.expect("the lock was held");
     let diagnosis = redlock.diagnose().await;
     assert!(diagnosis.findings().is_empty(), "{diagnosis:#}");

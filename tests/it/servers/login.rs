@@ -217,9 +217,8 @@ async fn wrong_password_file_is_named_with_a_remedy_that_works() {
     for (content, remedy) in [
         (&b""[..], "is empty: write the password into it"),
         (b"\n", "is empty: write the password into it"),
-        (b"\xef\xbb\xbfsecret", "save it as UTF-8 without one"),
         (b"\xff\xfes\0e\0c\0r\0e\0t\0", "save it as UTF-8"),
-        (b"secret \n", "whitespace around the password"),
+        (b" secret\n", "whitespace before the password"),
         (b"secret\n# since May\n", "several lines"),
         (b"old-secret", "check the user name, and the password_file"),
     ] {
@@ -232,6 +231,16 @@ async fn wrong_password_file_is_named_with_a_remedy_that_works() {
         );
         std::fs::write(&file, "secret\r\n").expect("a writable directory");
         gets_a_lock(builder.clone()).await;
+    }
+}
+
+#[tokio::test]
+async fn password_file_works_as_editors_save_it() {
+    let server = Server::start_with(&["--requirepass", "se cret"]).await;
+    let file = server.directory().join("password");
+    for content in ["\u{feff}se cret\r\n", "se cret\n\n", "se cret \t\n", "se cret\r\n  \r\n"] {
+        std::fs::write(&file, content).expect("a writable directory");
+        gets_a_lock(over([server.address()]).password_file(&file)).await;
     }
 }
 

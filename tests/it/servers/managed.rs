@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use harness::process::free_port;
 use harness::rewriter::{CLOSE, GARNET, Rewriter};
-use harness::{Cluster, FOREIGN, LONG_TTL, Server, over, owned, promptly, until};
+use harness::{Cluster, FOREIGN, LONG_TTL, Server, UnlessHeld, over, owned, promptly, until};
 use redlock_quorum::{
     AcquireError, ConnectError, Diagnosis, NodeConfig, Redlock, RestartProtection, Severity,
 };
@@ -139,7 +139,7 @@ async fn info_without_uptime_is_named_as_the_cause_of_the_wait() {
     let server = Server::start().await;
     let service =
         Rewriter::before(&server, &[("uptime_in", "hidden_in"), ("second_repl", "hidden_repl")]).await;
-    let builder = over([service.address()]).restart_protection(RestartProtection::Standard);
+    let builder = over([service.address()]).restart_protection(RestartProtection::Strict);
     let redlock = promptly(builder.connect()).await.expect("the server runs");
     let error = promptly(redlock.mutex("job").try_acquire()).await.expect_err("the wait is kept");
     assert!(matches!(error, AcquireError::NotReady { .. }) && error.to_string().contains(CAUSE), "{error}");
@@ -211,7 +211,7 @@ async fn run_id_0_grants_only_plain_locks() {
         assert!(has_finding(&diagnosis, Severity::Warning, "run_id, or it is 0"), "{diagnosis:#}");
         assert_eq!((diagnosis.voting(), diagnosis.nodes()[0].run_id()), (1, None), "{diagnosis:#}");
 
-        let builder = over([address]).restart_protection(RestartProtection::Standard);
+        let builder = over([address]).restart_protection(RestartProtection::Strict);
         let redlock = promptly(builder.connect()).await.expect("the server runs");
         let error = promptly(redlock.mutex("job").try_acquire()).await.expect_err("it waits for max_ttl");
         assert!(error.to_string().contains("INFO does not contain a run_id other than 0"), "{error}");
@@ -246,7 +246,7 @@ async fn role_other_than_master_never_votes() {
             other => panic!("{other:?}"),
         }
         let redlock = over([service.address()]).connect_lazy().expect("valid settings");
-        promptly(redlock.mutex("job").try_acquire()).await.expect_err("no vote");
+        promptly(redlock.mutex("job").try_acquire()).await.unless_held().expect_err("no vote");
         until("a finding", async || has_finding(&redlock.diagnose().await, Severity::Error, &cause)).await;
     }
 }
@@ -284,37 +284,26 @@ async fn garnet_grants_only_plain_locks() {
 
 /// ElastiCache and Azure have this policy by default.
 #[tokio::test]
-async fn evicting_service_elects_with_the_advised_setting() {
+async fn evicting_service_with_free_memory_elects_with_a_warning() {
     let server = Server::start_with(&["--maxmemory", "50mb", "--maxmemory-policy", "volatile-lru"]).await;
-    let redlock = connect(server.address()).await;
-    let error = use_only_plain_locks(&redlock).await;
-    for part in ["maxmemory-policy to noeviction", "allow_eviction", "two clients can hold a lock"] {
-        assert!(error.contains(part), "{error}");
-    }
-    let diagnosis = format!("{:#}", redlock.diagnose().await);
-    assert!(diagnosis.contains("allow_eviction"), "{diagnosis}");
-
-    let redlock =
-        promptly(over([server.address()]).allow_eviction().connect()).await.expect("the server runs");
+    let redlock = promptly(Redlock::connect(server.address())).await.expect("the server runs");
     drop(promptly(redlock.election("leader").campaign()).await.expect("no other candidate"));
+    drop(promptly(redlock.fenced_mutex("fenced").acquire()).await.expect("free"));
+    let diagnosis = redlock.diagnose().await;
+    assert!(has_finding(&diagnosis, Severity::Warning, "volatile-lru"), "{diagnosis:#}");
 }
 
 /// A client reads `INFO` only when it connects.
 #[tokio::test]
 async fn remedy_that_needs_a_new_connection_says_to_restart() {
-    for (cause, remedy) in [
-        ("CONFIG SET maxmemory-policy volatile-lru", "CONFIG SET maxmemory-policy noeviction"),
-        ("ACL SETUSER locks -info", "ACL SETUSER locks +info"),
-    ] {
-        let server = Server::start_with(&["--maxmemory", "50mb"]).await;
-        let address = format!("redis://locks:secret@{}", server.address());
-        server.type_in::<()>(cause).await;
-        let running = connect(address.clone()).await;
-        server.type_in::<()>(remedy).await;
-        let error = promptly(running.fenced_mutex("a").acquire()).await.expect_err(cause).to_string();
-        assert!(error.contains("and restart the clients"), "{error}");
-        drop(promptly(connect(address).await.fenced_mutex("a").acquire()).await.expect(remedy));
-    }
+    let server = Server::start().await;
+    let address = format!("redis://locks:secret@{}", server.address());
+    server.type_in::<()>("ACL SETUSER locks -info").await;
+    let running = connect(address.clone()).await;
+    server.type_in::<()>("ACL SETUSER locks +info").await;
+    let error = promptly(running.fenced_mutex("a").acquire()).await.expect_err("no INFO").to_string();
+    assert!(error.contains("and restart the clients"), "{error}");
+    drop(promptly(connect(address).await.fenced_mutex("a").acquire()).await.expect("free"));
 }
 
 /// No ACL permission would help here. The second rule keeps the length of the reply.
@@ -382,7 +371,7 @@ async fn message_as_array_after_the_handshake_grants_no_held_lock() {
         tokio::join!(redlock.mutex("held").try_acquire(), publish).0
     };
     let (_free, held) = promptly(async { tokio::join!(redlock.mutex("free").try_acquire(), second) }).await;
-    assert!(!matches!(held, Ok(Some(_))), "{held:?}");
+    assert!(held.is_err(), "{held:?}");
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ mod kubernetes_scripts;
 mod launcher_and_containers;
 mod login;
 mod managed;
+mod moved_address;
 mod promotion;
 mod reconfigure;
 mod sentinel;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use harness::process::Directory;
 use harness::turns::Turns;
-use harness::{Cluster, SHORT_TTL, over, promptly, until};
+use harness::{Cluster, SHORT_TTL, UnlessHeld, over, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, FencingToken, LeaderHandle, Redlock, RedlockBuilder, RestartProtection};
 use tokio::task::JoinHandle;
@@ -30,7 +30,7 @@ impl Deployment {
         let servers: Vec<_> =
             list.split_whitespace().map(|name| "ABCDE".find(name).expect("a server")).collect();
         let builder = over(servers.iter().map(|server| cluster.servers[*server].address()));
-        let builder = builder.restart_protection(RestartProtection::Standard).ttl(SHORT_TTL).max_ttl(max_ttl);
+        let builder = builder.restart_protection(RestartProtection::Strict).ttl(SHORT_TTL).max_ttl(max_ttl);
         let redlock = builder.clone().wait_for_reconfigure().connect().await.expect("a majority runs");
         let running = servers.iter().filter(|server| cluster.servers[**server].is_running()).count();
         until("all servers can vote", async || redlock.diagnose().await.voting() == running).await;
@@ -93,8 +93,9 @@ impl Deployment {
             // After this, the other servers have refused the attempt, too.
             mutex.inspect().await.expect("all servers run");
             join_all(others.map(|server| cluster.servers[server].delete(&key))).await;
-            let second = rival.redlock.mutex(&name).try_acquire().await.expect("all servers run");
-            if second.is_some() && guard.is_valid() {
+            let second =
+                rival.redlock.mutex(&name).try_acquire().await.unless_held().expect("all servers run");
+            if second.is_some() && !guard.remaining().is_zero() {
                 return false;
             }
         }
@@ -151,7 +152,7 @@ async fn follow_procedure(steps: &[(&str, Duration)], trouble: Trouble) {
         if trouble == Trouble::None {
             assert!(old.excludes(&new, &cluster).await, "two holders: {list}");
             assert!(new.excludes(&old, &cluster).await, "two holders: {list}");
-            let early = new.redlock.fenced_mutex("account").try_acquire().await;
+            let early = new.redlock.fenced_mutex("account").try_acquire().await.unless_held();
             assert!(matches!(early, Err(AcquireError::NoQuorum(_))), "{list}: {early:?}");
         }
         old.compete_with(&new).await;
@@ -267,7 +268,7 @@ async fn restart_gives_two_holders(holder: (u64, u64), waiter: (u64, u64)) -> bo
     nodes.restart_empty(0);
     let _second =
         waiter.mutex("job").acquire_timeout(Duration::from_secs(60)).acquire().await.expect("expired");
-    first.is_valid()
+    !first.remaining().is_zero()
 }
 
 /// A shorter `max_ttl` has the same deployments in reverse order.

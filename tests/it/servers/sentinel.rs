@@ -11,9 +11,12 @@ use futures::future::join;
 use harness::pausable::PausableClient;
 use harness::proxy::Proxy;
 use harness::sentinels::{DividedNetwork, MASTER, Watched, address};
-use harness::{Cluster, PROMPT, SHORT_TTL, over, patient_connection, promptly, soon, until, until_within};
+use harness::{
+    Cluster, PROMPT, SHORT_TTL, UnlessHeld, over, patient_connection, promptly, soon, until, until_within,
+};
 use redlock_quorum::{
     AcquireError, ConnectError, FencingToken, Finding, Redlock, RedlockBuilder, RestartProtection, Severity,
+    Tried,
 };
 
 use crate::common::busy_locks::{Busy, PLAIN};
@@ -33,7 +36,7 @@ const SETTLED: Duration = Duration::from_secs(2);
 const FAILOVER: Duration = Duration::from_secs(40);
 
 fn builder(address: String) -> RedlockBuilder {
-    over([address]).restart_protection(RestartProtection::Standard).ttl(TTL).max_ttl(TTL)
+    over([address]).restart_protection(RestartProtection::Strict).ttl(TTL).max_ttl(TTL)
 }
 
 /// Connects as soon as the Sentinels name a master that is not too new.
@@ -72,7 +75,7 @@ pub(crate) async fn warnings<const N: usize>(redlock: &Redlock, parts: [&str; N]
 
 /// A remedy can do harm without the checks in the manual, so a message must not give one.
 fn assert_leads_to_the_manual(advice: &str) {
-    assert!(advice.ends_with(": see docs/sentinel.md#warnings"), "{advice}");
+    assert!(advice.ends_with(": see docs/failover.md#warnings"), "{advice}");
     assert!(!advice.contains('`') && !advice.contains("SENTINEL"), "{advice}");
 }
 
@@ -95,7 +98,7 @@ async fn lock_moves_once(mut watched: Watched, replace_master: impl AsyncFnOnce(
     let replaced = started.elapsed();
     let rival = connect(watched.address()).await;
     let second = soon(FAILOVER, rival.mutex("job").acquire()).await.expect("the new master grants it");
-    assert!(!guard.is_valid(), "two clients hold the lock");
+    assert!(guard.remaining().is_zero(), "two clients hold the lock");
     assert!(started.elapsed() > SETTLED + TTL, "other clients may still use the former master");
     println!("replaced after {replaced:?}, acquired after {:?}", started.elapsed());
     soon(PROMPT, guard.lost()).await;
@@ -106,15 +109,16 @@ async fn lock_moves_once(mut watched: Watched, replace_master: impl AsyncFnOnce(
     assert!(fencing_token(&holder).await > token);
     until("new clients can vote at once", async || {
         let newcomer = builder(watched.address()).connect_lazy().expect("valid settings");
-        newcomer.mutex("other").try_acquire().await.is_ok()
+        newcomer.mutex("other").try_acquire().await.unless_held().is_ok()
     })
     .await;
 
-    // Clients of an earlier version let a server vote without storing the number of the failover. Then the former one is still there.
+    // The stored marker of a voting server can still have the failover number of another process.
     watched.replica.type_in::<()>("HSET redlock#node epoch 0:another-process").await;
     // By default, a try would wait only a quarter of the short ttl for its reply.
     let newcomer = connected(builder(watched.address()).node_timeout(TTL * 3 / 4)).await;
-    let guard = newcomer.fenced_mutex("other").try_acquire().await.expect("the master can still vote");
+    let guard =
+        newcomer.fenced_mutex("other").try_acquire().await.unless_held().expect("the master can still vote");
     assert!(guard.is_some());
 }
 
@@ -151,7 +155,7 @@ async fn master_that_is_promoted_again_cannot_vote_at_once() {
     assert_eq!(rival.diagnose().await.nodes()[0].master(), Some(&*watched.master.address()));
     let second =
         soon(FAILOVER, rival.fenced_mutex("job").acquire()).await.expect("the first master grants it");
-    assert!(!guard.is_valid(), "two clients hold the lock");
+    assert!(guard.remaining().is_zero(), "two clients hold the lock");
     assert!(second.fencing_token() > guard.fencing_token());
 }
 
@@ -171,7 +175,7 @@ async fn client_paused_during_a_failover_cannot_use_the_former_master() {
     watched.sentinels[0].process.stop();
     let mutex = paused.mutex("job");
     let (second, ()) = join(mutex.try_acquire(), async { paused.resume() }).await;
-    assert!(!second.is_ok_and(|second| second.is_some()), "two clients hold the lock");
+    assert!(second.is_err(), "two clients hold the lock");
     drop(guard);
 }
 
@@ -199,7 +203,7 @@ pub(crate) async fn thawed_client_needs_one_call(builder: RedlockBuilder) {
             }
         );
         assert!(
-            matches!((&plain, &fenced, &state), (Ok(Some(())), Ok(Some(())), Ok(_))),
+            matches!((&plain, &fenced, &state), (Ok(Tried::Ran(())), Ok(Tried::Ran(())), Ok(_))),
             "{plain:?}, {fenced:?}, {state:?}"
         );
     }
@@ -242,7 +246,7 @@ async fn sentinel_reset_is_named_and_ends_no_lock() {
     }
     let AcquireError::NotReady { ready_in, .. } = error else { panic!("{error}") };
     tokio::time::sleep(ready_in).await;
-    assert!(newcomer.mutex("job").try_acquire().await.expect("the remedy is to wait").is_some());
+    assert!(newcomer.mutex("job").try_acquire().await.is_ok());
     busy.add(&newcomer);
     busy.progress().await;
     assert!(guard.is_valid());
@@ -293,7 +297,7 @@ async fn holder_beyond_the_cut_loses_its_lock_first(promote: impl AsyncFnOnce(&D
     promote(&network).await;
     let rival = connect(address(there)).await;
     let second = soon(FAILOVER, rival.mutex("job").acquire()).await.expect("the new master grants it");
-    assert!(!guard.is_valid(), "two clients hold the lock");
+    assert!(guard.remaining().is_zero(), "two clients hold the lock");
     drop(second);
 }
 
@@ -326,9 +330,13 @@ async fn master_that_a_minority_has_promoted_is_not_used() {
     until_within(FAILOVER, "a client would trust a majority", async || {
         let master: HashMap<String, String> =
             there[0].type_in("SENTINEL MASTER mymaster").await.expect("the Sentinel answers");
-        master["role-reported-time"].parse::<u64>().is_ok_and(|age| Duration::from_millis(age) > SHORT_TTL)
+        // Until the end of the failover, this reply is about the former master.
+        let is_promoted = master["port"] == network.proxies[1].port().to_string();
+        let age = master["role-reported-time"].parse().map(Duration::from_millis);
+        is_promoted && age.is_ok_and(|age| age > SHORT_TTL)
     })
     .await;
+    assert_eq!(network.watched.replica.value("redlock:job").await, None);
     let Err(error) = builder(address(there)).connect().await else { panic!("connected") };
     assert!(error.to_string().contains("2 of 3 Sentinels must confirm the master"), "{error}");
     assert!(guard.is_valid(), "the holder can still reach a majority");
@@ -337,7 +345,7 @@ async fn master_that_a_minority_has_promoted_is_not_used() {
     network.cut(&[0], &[2]);
     let rival = connect_with_ttl(address(there), SHORT_TTL).await;
     let second = soon(FAILOVER, rival.mutex("job").acquire()).await.expect("the new master grants it");
-    assert!(!guard.is_valid(), "two clients hold the lock");
+    assert!(guard.remaining().is_zero(), "two clients hold the lock");
     drop(second);
 }
 
@@ -383,6 +391,25 @@ async fn minority_of_the_listed_sentinels_is_not_trusted() {
     }
 }
 
+/// A Sentinel of another group has got the address of one of three, and answers before the others.
+/// Guarantee: Failover with Sentinel
+#[tokio::test]
+async fn foreign_sentinel_at_a_listed_address_is_not_followed() {
+    let (own, foreign) = join(Watched::start(3, PROMPT), Watched::start(3, PROMPT)).await;
+    drop(join(connect(own.address()), connect(foreign.address())).await);
+    let listed = address(own.sentinels[..2].iter().chain(&foreign.sentinels[..1]));
+
+    own.sentinels.iter().for_each(|sentinel| sentinel.process.stop());
+    let error = builder(listed.clone()).connect().await.expect_err("only the foreign Sentinel answers");
+    assert!(error.to_string().contains("at least half of the 3 Sentinels in the address"), "{error}");
+    own.sentinels.iter().for_each(|sentinel| sentinel.process.cont());
+
+    for _ in 0..10 {
+        let diagnosis = connect(listed.clone()).await.diagnose().await;
+        assert_eq!(diagnosis.nodes()[0].master(), Some(&*own.master.address()));
+    }
+}
+
 #[cfg(feature = "cli")]
 #[tokio::test]
 async fn status_with_separate_groups_of_sentinels_fails() {
@@ -420,7 +447,7 @@ async fn sentinel_with_two_addresses_counts_once() {
 #[tokio::test]
 async fn documented_sentinel_user_can_lock_but_not_remove_the_master() {
     const PERMISSIONS: &str = "+sentinel|myid +sentinel|master +sentinel|sentinels";
-    assert!(read("docs/sentinel.md").contains(&format!("grant it `{PERMISSIONS}`")));
+    assert!(read("docs/failover.md").contains(&format!("grant it `{PERMISSIONS}`")));
     let watched = Watched::start(3, PROMPT).await;
     for sentinel in &watched.sentinels {
         let rule = format!("ACL SETUSER client on >guard {PERMISSIONS}");

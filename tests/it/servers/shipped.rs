@@ -397,19 +397,6 @@ async fn probe_logs_in_with_each_password_that_start_accepts() {
     assert!(!is_ready(&server, 15).await, "a server whose state is unknown");
 }
 
-fn start_time(server: &ShippedServer) -> u64 {
-    read(server.directory().join("started")).trim().parse().expect("a Unix time")
-}
-
-/// The probe in the kubernetes.yaml of 0.1.7 counts from this time.
-#[tokio::test]
-async fn wait_of_a_repair_does_not_count_for_readiness() {
-    let (mut server, _) = torn_server().await;
-    let before = start_time(&server);
-    server.start_again().await;
-    assert!(start_time(&server) >= before + 6, "{}", server.output());
-}
-
 #[tokio::test]
 async fn folder_without_repair_starts_only_an_intact_log() {
     let (mut server, _) = torn_server().await;

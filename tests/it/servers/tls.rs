@@ -126,7 +126,7 @@ pub(crate) async fn server_and_builder() -> (Cluster, RedlockBuilder) {
 
 async fn use_lock_in_every_way(redlock: &Redlock, cluster: &Cluster) {
     let guard = redlock.mutex("a").acquire().await.expect("a free lock");
-    assert!(redlock.clone().mutex("a").try_acquire().await.expect("a majority").is_none());
+    assert!(redlock.clone().mutex("a").try_acquire().await.is_err_and(|error| error.is_held()));
     let all = cluster.servers.len();
     until("the key is everywhere", async || cluster.ours().await.len() == all).await;
     guard.extend(Duration::from_secs(10)).await.expect("extended");

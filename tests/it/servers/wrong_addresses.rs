@@ -43,7 +43,7 @@ async fn server_with_two_addresses_is_not_two_new_servers() {
     let cluster = Cluster::start(2).await;
     let [first, second] = &cluster.servers[..] else { unreachable!("two servers") };
     let names = [first.address(), second.address(), format!("localhost:{}", second.port())];
-    let builder = harness::over(names).restart_protection(RestartProtection::Standard);
+    let builder = harness::over(names).restart_protection(RestartProtection::Strict);
     let redlock = builder.connect_lazy().expect("valid settings");
     let refused = promptly(redlock.mutex("job").acquire_timeout(SHORT_WAIT).acquire()).await;
     let Err(AcquireError::NotReady { ready_in, .. }) = refused else { panic!("{refused:?}") };

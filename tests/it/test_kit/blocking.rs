@@ -17,7 +17,7 @@ fn partitioned_holder_loses_its_lock_and_can_reconnect() {
 
         nodes.partition_blocking(&holder, 0..3, partition);
         let next = waiter.mutex("x").acquire().expect("the lock expires");
-        assert!(!guard.is_valid(), "two holders");
+        assert!(guard.remaining().is_zero(), "two holders");
         drop(guard);
         drop(next);
 

@@ -39,7 +39,7 @@ fn fault_plan_ends_by_itself_or_when_dropped() {
             let told = faults.to_string();
             drop(faults);
             let told_after = nodes.history();
-            let guard = redlock.mutex("a").try_acquire().await.expect("answered").expect("free");
+            let guard = redlock.mutex("a").try_acquire().await.expect("free");
             assert_eq!(guard.acquire_report().granted(), 5, "{told}");
             sleep(secs(5)).await;
             assert_eq!(nodes.history(), told_after);
@@ -52,7 +52,8 @@ fn fault_plan_produces_every_kind_of_fault() {
     in_paused_time(async {
         let nodes = MemoryNodes::new(5);
         let redlock = nodes.redlock();
-        let all = FaultKind::WITHIN_PROMISE.into_iter().chain(FaultKind::BEYOND_PROMISE);
+        let all =
+            FaultKind::WITHIN_PROMISE.into_iter().chain(FaultKind::BEYOND_PROMISE).chain([FaultKind::Flush]);
         let faults = nodes.disturb(FaultPlan::seeded(1).kinds(all).every(ms(50)).length(secs(60)));
         let start = Instant::now();
         while start.elapsed() < secs(61) {
@@ -71,6 +72,7 @@ fn fault_plan_produces_every_kind_of_fault() {
             "is connected",
             "ppm",
             "restarts empty",
+            "is flushed",
             "jumps ahead",
             "jumps back",
             "evicts \"redlock:a\"",

@@ -2,6 +2,7 @@
 //! ordinary nodes in memory lead to two holders, which shows that these histories can find such a mistake.
 
 use std::cell::{Cell, RefCell};
+use std::convert::identity;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -9,7 +10,7 @@ use harness::size::sized;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{MemoryNodes, Partition};
-use redlock_quorum::{AcquireError, LockHandle, RestartProtection};
+use redlock_quorum::{AcquireError, LockHandle, RedlockBuilder, RestartProtection};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{in_paused_time, ms, secs};
@@ -29,9 +30,9 @@ async fn restarted_node_in_memory_cannot_vote() {
     for restart in restarts {
         let nodes = MemoryNodes::like_production(3, 1);
         let redlock = nodes.redlock();
-        drop(redlock.mutex("a").try_acquire().await.expect("all nodes can vote").expect("free"));
+        drop(redlock.mutex("a").try_acquire().await.expect("free"));
         restart(&nodes, 0);
-        drop(redlock.mutex("a").try_acquire().await.expect("two of three nodes can vote").expect("free"));
+        drop(redlock.mutex("a").try_acquire().await.expect("free"));
         restart(&nodes, 1);
         let error = redlock.mutex("a").try_acquire().await.expect_err("one of three nodes can vote");
         assert!(matches!(&error, AcquireError::NotReady { ready_in, .. } if *ready_in > secs(9)), "{error}");
@@ -46,13 +47,19 @@ async fn restarted_node_in_memory_cannot_vote() {
     }
 }
 
+type Loss = fn(&MemoryNodes, usize);
+
+const EVICT: Loss = |nodes, node| nodes.evict(node, "a");
+
+const LOSSES: [Loss; 3] = [MemoryNodes::restart_empty, MemoryNodes::flush, EVICT];
+
 /// The holder is cut off from the nodes, so it cannot notice that they have lost its lock.
-async fn two_hold(nodes: &MemoryNodes, protection: RestartProtection) -> bool {
-    let client = || nodes.builder().restart_protection(protection).connect_lazy().expect("valid settings");
+async fn two_hold(nodes: MemoryNodes, settings: fn(RedlockBuilder) -> RedlockBuilder, loss: Loss) -> bool {
+    let client = || settings(nodes.builder()).connect_lazy().expect("valid settings");
     let (ours, theirs) = (client(), client());
     let guard = ours.mutex("a").acquire().await.expect("free");
     nodes.partition(&ours, 0..3, Partition::CommandsLost);
-    (0..2).for_each(|node| nodes.restart_empty(node));
+    (0..2).for_each(|node| loss(&nodes, node));
     let taken = theirs.mutex("a").acquire().await.expect("free in the end");
     guard.is_valid() && taken.is_valid()
 }
@@ -60,32 +67,68 @@ async fn two_hold(nodes: &MemoryNodes, protection: RestartProtection) -> bool {
 /// Guarantee: One holder
 #[tokio::test(start_paused = true)]
 async fn lock_that_nodes_in_memory_have_lost_has_one_holder() {
-    for protection in [RestartProtection::Standard, RestartProtection::Strict] {
-        assert!(!two_hold(&MemoryNodes::like_production(3, 1), protection).await, "{protection:?}");
+    let nodes = || MemoryNodes::like_production(3, 1);
+    for loss in LOSSES {
+        assert!(!two_hold(nodes(), identity, loss).await);
+        assert!(two_hold(nodes(), |builder| builder.restart_protection(RestartProtection::Off), loss).await);
+        assert!(two_hold(MemoryNodes::new(3), identity, loss).await);
     }
-    assert!(two_hold(&MemoryNodes::like_production(3, 1), RestartProtection::Off).await);
-    assert!(two_hold(&MemoryNodes::new(3), RestartProtection::Strict).await);
+    assert!(two_hold(nodes(), RedlockBuilder::allow_eviction, EVICT).await);
+    assert!(two_hold(nodes(), identity, |nodes, node| nodes.lose_on(node, "a")).await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_restarted_empty_vote_early_only_for_a_new_client() {
-    for (protection, is_new, earliest, latest) in [
-        (RestartProtection::Standard, true, secs(2), secs(4)),
-        (RestartProtection::Standard, false, secs(10), EXCLUDED * 2),
-        (RestartProtection::Strict, true, secs(10), EXCLUDED * 2),
-        (RestartProtection::Strict, false, secs(10), EXCLUDED * 2),
-    ] {
-        let nodes = MemoryNodes::like_production(3, 1);
-        let connect =
-            || nodes.builder().restart_protection(protection).connect_lazy().expect("valid settings");
-        let running = connect();
-        (0..3).for_each(|node| nodes.restart_empty(node));
-        let redlock = if is_new { connect() } else { running };
-        let start = Instant::now();
-        drop(redlock.mutex("a").acquire().await.expect("free"));
-        let waited = start.elapsed();
-        assert!(waited >= earliest && waited <= latest, "{protection:?}: after {waited:?}");
+async fn nodes_that_lost_data_make_running_and_new_clients_wait() {
+    for (number, loss) in LOSSES.into_iter().enumerate() {
+        for (has_running_client, is_new) in [(true, false), (true, true), (false, true)] {
+            let nodes = MemoryNodes::like_production(3, 1);
+            let running = has_running_client.then(|| nodes.redlock());
+            (0..3).for_each(|node| loss(&nodes, node));
+            let redlock = running.clone().filter(|_| !is_new).unwrap_or_else(|| nodes.redlock());
+            let start = Instant::now();
+            drop(redlock.mutex("a").acquire().await.expect("free"));
+            let waited = start.elapsed();
+            assert!(waited >= EXCLUDED && waited < secs(11), "loss {number}, new {is_new}: {waited:?}");
+        }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bootstrap_ends_the_wait_after_a_flush_or_an_eviction() {
+    for (loss, cause) in [(MemoryNodes::flush as Loss, "FLUSHDB"), (EVICT, "allow_eviction")] {
+        let nodes = MemoryNodes::like_production(1, 1);
+        let (redlock, operator) = (nodes.redlock(), nodes.redlock());
+        drop(redlock.fenced_mutex("b").acquire().await.expect("free"));
+        loss(&nodes, 0);
+        let error = redlock.mutex("a").try_acquire().await.expect_err("the witness is young");
+        assert!(error.to_string().contains(cause), "{error}");
+        redlock.fenced_mutex("b").try_acquire().await.expect_err("the witness is young");
+        operator.bootstrap().await.expect("the node runs");
+        assert!(redlock.mutex("a").try_acquire().await.expect("the node can vote").is_valid());
+        assert!(redlock.fenced_mutex("b").try_acquire().await.expect("the node can vote").is_valid());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn namespace_opens_at_once_only_on_nodes_that_never_lost_data() {
+    for (loss, waits) in [(MemoryNodes::restart as Loss, false), (MemoryNodes::restart_empty, true)] {
+        let nodes = MemoryNodes::like_production(1, 1);
+        loss(&nodes, 0);
+        let redlock = nodes.redlock();
+        sleep(secs(60)).await;
+        let start = Instant::now();
+        drop(redlock.fenced_mutex("a").acquire().await.expect("free"));
+        assert_eq!(start.elapsed() >= secs(10), waits, "after {:?}", start.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_learns_at_once_of_a_flush() {
+    let nodes = MemoryNodes::like_production(1, 1);
+    let guard = nodes.redlock().mutex("a").acquire().await.expect("free");
+    sleep(secs(1)).await;
+    nodes.flush(0);
+    timeout(ms(10), guard.lost()).await.expect("not only at the next renewal");
 }
 
 #[tokio::test(start_paused = true)]
@@ -139,7 +182,9 @@ async fn work_under_faults(seed: u64, protection: RestartProtection) -> (usize, 
     let work = clients.iter().map(async |client| {
         loop {
             let Ok(guard) = client.mutex("a").acquire().await else { continue };
-            two_hold.set(two_hold.get() || locks.borrow().iter().any(LockHandle::is_valid));
+            two_hold.set(
+                two_hold.get() || locks.borrow().iter().any(|lock: &LockHandle| !lock.remaining().is_zero()),
+            );
             locks.borrow_mut().push(guard.handle());
             let _ = timeout(secs(7), guard.lost()).await;
         }
@@ -152,7 +197,10 @@ async fn work_under_faults(seed: u64, protection: RestartProtection) -> (usize, 
             match random.random_range(0..3) {
                 0 => nodes.partition(client, 0..3, Partition::CommandsLost),
                 1 => nodes.reconnect(client),
-                _ => (0..3).filter(|_| random.random_bool(0.5)).for_each(|node| nodes.restart_empty(node)),
+                _ => {
+                    let loss = LOSSES[random.random_range(0..3)];
+                    (0..3).filter(|_| random.random_bool(0.5)).for_each(|node| loss(&nodes, node));
+                }
             }
         }
     };
@@ -165,7 +213,7 @@ async fn work_under_faults(seed: u64, protection: RestartProtection) -> (usize, 
 
 /// Guarantee: One holder
 #[test]
-fn heavy_nodes_like_production_never_have_two_holders_under_random_restarts() {
+fn heavy_nodes_like_production_never_have_two_holders_under_random_losses() {
     let run = |seed, protection| in_paused_time(work_under_faults(seed, protection));
     let seeds = 0..sized(20, 2_000);
     let mut locks = 0;

@@ -1,6 +1,7 @@
 //! Each fault of `MemoryNodes`, and its effect on locks. Time is paused, so that each test is fast and always gives the same
 //! result.
 
+use harness::UnlessHeld;
 use redlock_quorum::AcquireError;
 use redlock_quorum::testing::{MemoryNodes, Partition, Skew};
 use tokio::time::{Instant, sleep, timeout};
@@ -94,7 +95,7 @@ async fn node_that_drops_its_replies_executes_the_commands() {
     assert!(matches!(error, AcquireError::NoQuorum(_)), "{error}");
     assert_eq!(keys(&nodes), 0);
     nodes.start(0);
-    assert!(redlock.mutex("a").try_acquire().await.expect("two of three nodes are sufficient").is_some());
+    assert!(redlock.mutex("a").try_acquire().await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -126,11 +127,11 @@ async fn commands_in_a_one_way_partition_are_executed() {
     nodes.partition(&ours, [0, 1], Partition::AnswersLost);
     let trying = tokio::spawn({
         let mutex = ours.mutex("a");
-        async move { mutex.try_acquire().await }
+        async move { mutex.try_acquire().await.unless_held() }
     });
     sleep(ms(100)).await;
     assert_eq!(keys(&nodes), 3, "all nodes have the key");
-    assert!(theirs.mutex("a").try_acquire().await.expect("answered").is_none());
+    assert!(theirs.mutex("a").try_acquire().await.is_err_and(|error| error.is_held()));
     let error = trying.await.expect("no panic").expect_err("only one of three nodes answers");
     assert!(matches!(error, AcquireError::NoQuorum(_)), "{error}");
     assert_eq!(keys(&nodes), 0, "the roll-back was executed");
@@ -138,7 +139,7 @@ async fn commands_in_a_one_way_partition_are_executed() {
     // The client cannot see whether a node is down.
     nodes.stop(0);
     let start = Instant::now();
-    assert!(ours.mutex("a").try_acquire().await.is_err());
+    assert!(ours.mutex("a").try_acquire().await.unless_held().is_err());
     assert_eq!(start.elapsed(), ms(2_253), "the call waits for a quorum");
 }
 
@@ -168,12 +169,12 @@ async fn new_partition_replaces_the_old_one_for_all_clones() {
     let ours = nodes.redlock();
     let same = ours.clone().namespace("other");
     nodes.partition(&same, [0, 1], Partition::CommandsHeld);
-    assert!(ours.mutex("a").try_acquire().await.is_err());
+    assert!(ours.mutex("a").try_acquire().await.unless_held().is_err());
     nodes.partition(&ours, [1], Partition::AnswersLost);
-    assert!(ours.mutex("a").try_acquire().await.is_err());
+    assert!(ours.mutex("a").try_acquire().await.unless_held().is_err());
     assert_eq!(keys(&nodes), 0);
     nodes.reconnect(&same);
-    assert!(ours.mutex("a").try_acquire().await.expect("answered").is_some());
+    assert!(ours.mutex("a").try_acquire().await.is_ok());
     nodes.assert_nothing_left();
 }
 
@@ -184,7 +185,7 @@ async fn restart_with_data_loses_no_lock() {
     let guard = ours.mutex("a").ttl(secs(1)).acquire().await.expect("free");
     for _ in 0..5 {
         (0..3).for_each(|node| nodes.restart(node));
-        assert!(theirs.mutex("a").try_acquire().await.expect("answered").is_none());
+        assert!(theirs.mutex("a").try_acquire().await.is_err_and(|error| error.is_held()));
         sleep(ms(500)).await;
     }
     guard.release().await.expect("the lock was held");
@@ -203,7 +204,7 @@ async fn restart_without_data_loses_held_locks() {
     assert!(guard.is_valid() && taken.is_valid(), "there is only one holder, so this history shows nothing");
     // The first holder learns about the loss at its next renewal.
     timeout(ms(400), guard.lost()).await.expect("a majority holds another's key");
-    assert!(!guard.is_valid());
+    assert!(guard.remaining().is_zero());
     drop((guard, taken));
     nodes.assert_nothing_left();
 
@@ -227,7 +228,7 @@ async fn eviction_on_two_nodes_is_a_loss() {
     assert_eq!(keys(&nodes), 2);
     nodes.evict(1, "a");
     timeout(ms(700), guard.lost()).await.expect("the loss is reported at the next renewal");
-    assert!(!guard.is_valid());
+    assert!(guard.remaining().is_zero());
     assert_eq!(keys(&nodes), 1, "the holder may still be stopping");
     sleep(ms(700)).await;
     nodes.assert_nothing_left();
@@ -240,12 +241,12 @@ async fn history_names_the_namespace_of_each_hold_and_loss() {
     let ours = nodes.builder().holder("shop").connect().await.expect("valid settings");
     let theirs = billing.redlock();
     billing.hold("a", secs(60));
-    assert!(theirs.mutex("a").try_acquire().await.expect("answered").is_none());
+    assert!(theirs.mutex("a").try_acquire().await.is_err_and(|error| error.is_held()));
     let guard = ours.mutex("a").acquire().await.expect("another lock");
     sleep(ms(1_250)).await;
     billing.lose("a");
     assert!(guard.is_valid());
-    assert!(theirs.mutex("a").try_acquire().await.expect("answered").is_some());
+    assert!(theirs.mutex("a").try_acquire().await.is_ok());
 
     nodes.partition(&theirs, [0, 2], Partition::CommandsHeld);
     nodes.partition(&ours, [1], Partition::AnswersLost);
@@ -303,6 +304,6 @@ async fn call_on_dropped_stalled_nodes_fails_at_once() {
     let (tried, ()) = tokio::join!(trying, dropping);
     assert!(matches!(tried, Err(AcquireError::NoQuorum(_))), "{tried:?}");
     assert_eq!(start.elapsed(), ms(10));
-    assert!(mutex.try_acquire().await.is_err());
+    assert!(mutex.try_acquire().await.unless_held().is_err());
     assert_eq!(start.elapsed(), ms(10));
 }

@@ -1,4 +1,4 @@
-//! The cells of the matrix, and the exceptions that the manual allows.
+//! The cells of the matrix. None may have two holders.
 
 use std::fmt;
 
@@ -19,9 +19,7 @@ pub(crate) enum Deployment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     Restart,
-    RestartStrict,
     PowerFailure,
-    PowerFailureStrict,
     DurableRestart,
     RollingRestart,
     SlowRollingRestart,
@@ -50,6 +48,7 @@ pub(crate) enum Event {
     ReplaceServer,
     AddServers,
     ChangeMaxTtl,
+    OtherNamespace,
 }
 
 use Deployment::*;
@@ -72,9 +71,7 @@ pub(crate) const EVENTS: &[(Event, &[Deployment])] = &[
     (PlannedFailover, REPLICATED),
     (LosslessFailover, &[MovingAddress]),
     (Restart, DEPLOYMENTS),
-    (RestartStrict, DEPLOYMENTS),
     (PowerFailure, INDEPENDENT),
-    (PowerFailureStrict, INDEPENDENT),
     (ShortLivedClients, DEPLOYMENTS),
     (DurableRestart, DEPLOYMENTS),
     (DurableRestart, &[Shipped]),
@@ -99,6 +96,9 @@ pub(crate) const EVENTS: &[(Event, &[Deployment])] = &[
     (PatternSubscriber, DEPLOYMENTS),
 ];
 
+/// A cell that gives two holders on purpose, to show that the matrix finds an overlap.
+pub(crate) const PLANTED: Cell = Cell(OneServer, OtherNamespace);
+
 /// The short form: each deployment, with the events that move or lose its keys.
 pub(crate) const SHORT: &[Cell] = &[
     Cell(Shipped, PasswordRotation),
@@ -113,29 +113,7 @@ pub(crate) const SHORT: &[Cell] = &[
     Cell(Shipped, MajorityRestart),
     Cell(ThreeServers, Restart),
     Cell(ThreeServers, OneStaysDown),
-    Cell(OneServer, PowerFailureStrict),
     Cell(OneServer, PowerFailure),
-];
-
-/// The cells in which a guard from before the restart may overlap a later one. A fenced store must still reject its holder.
-///
-/// In all of them, every node starts without data and `restart_protection` is `standard`. That is the exception of
-/// docs/guarantees.md#restarts-and-failover, and for fenced locks that of
-/// docs/guarantees.md#fencing-tokens. Adding a cell here is no fix.
-///
-/// No event causes the other documented exceptions:
-///
-/// * docs/guarantees.md: `FLUSHALL`, `FLUSHDB`, `SWAPDB`, `DEL`, eviction, a snapshot, a clock that jumps, a node that becomes a
-///   replica and a master again on an open connection, a node that is replaced by a running server.
-/// * docs/cluster.md: `CLUSTER FAILOVER TAKEOVER` in a partition, a slot that moves without its keys.
-/// * docs/servers.md: a proxy that switches an open connection to another server.
-/// * docs/operations.md: a skipped step in a change of the servers or of `max_ttl`.
-const EXCEPTIONS: &[Cell] = &[
-    Cell(OneServer, Restart),
-    Cell(MovingAddress, Restart),
-    Cell(Sentinel, Restart),
-    Cell(OneServer, PowerFailure),
-    Cell(ThreeServers, PowerFailure),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,10 +128,6 @@ impl Cell {
     /// servers needs up to a quarter of a core. With much less, it renews too late after a restart.
     pub(crate) fn jobs(self) -> usize {
         if self.0 == Shipped { 3 } else { 1 }
-    }
-
-    pub(crate) fn has_exception(self) -> bool {
-        EXCEPTIONS.contains(&self)
     }
 
     /// Whether the masters have `appendfsync always`.
@@ -177,10 +151,6 @@ impl Cell {
             ShortLivedClients => false,
             _ => self.is_durable() && matches!(self.0, OneServer | ThreeServers | Shipped),
         }
-    }
-
-    pub(crate) fn is_strict(self) -> bool {
-        matches!(self.1, RestartStrict | PowerFailureStrict)
     }
 }
 

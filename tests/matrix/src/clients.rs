@@ -1,6 +1,5 @@
 //! Controls the process with the [load](crate::load), or one with [holds](crate::holds).
 
-use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -40,10 +39,10 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn start(program: &Path, arguments: &[&str]) -> Self {
-        let mut command = Command::new(program);
+    pub(crate) fn start(arguments: &[&str]) -> Self {
+        let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut process = command.spawn().unwrap_or_else(|error| panic!("{}: {error}", program.display()));
+        let mut process = command.spawn().expect("this program starts");
         let (input, output) = (process.stdin.take().expect("a pipe"), process.stdout.take().expect("a pipe"));
         Clients { input, output: BufReader::new(output).lines(), _process: process }
     }

@@ -46,19 +46,19 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
     let has_three_votes = deployment == Deployment::ClusterThreeVotes;
     match (event, servers) {
         // A server crashes, and starts without its data before any failover.
-        (Event::Restart | Event::RestartStrict, servers) => {
+        (Event::Restart, servers) => {
             servers.first().kill();
-            stay_down(cell, clients).await;
+            sleep(DOWN).await;
             if deployment == Deployment::ThreeServers {
                 clients.recovery("while a server is down").await;
             }
             servers.first().restart_empty().await;
         }
         // All servers start without their data. Open connections only fall silent, so the holders notice it late.
-        (Event::PowerFailure | Event::PowerFailureStrict, Servers::Independent { servers, proxies, .. }) => {
+        (Event::PowerFailure, Servers::Independent { servers, proxies, .. }) => {
             proxies.iter().for_each(|proxy| proxy.strand());
             servers.iter_mut().for_each(Server::kill);
-            stay_down(cell, clients).await;
+            sleep(DOWN).await;
             join_all(servers.iter_mut().map(Server::restart_empty)).await;
         }
 
@@ -102,6 +102,9 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
 
         // Each server stalls for 1.2 s at a time, out of phase with the others.
         (Event::Stalls, Servers::Independent { servers, .. }) => {
+            // If servers stall in turn, each hand-over takes seconds. A script ends before the five services ahead of it have had the
+            // mutex, so it only has to get the other kinds.
+            let lacking = if servers.len() > 1 { "lacking except long queue" } else { "lacking" };
             let stalls = servers.iter_mut().zip(0..).map(async |(server, number)| {
                 sleep(Duration::from_millis(500) * number).await;
                 loop {
@@ -111,9 +114,14 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
                     sleep(Duration::from_millis(250)).await;
                 }
             });
+            let progress = async {
+                sleep(Duration::from_secs(3)).await;
+                clients.tell("reset").await;
+                clients.repeat(lacking, "progress during the stalls").await;
+            };
             tokio::select! {
                 _ = join_all(stalls) => unreachable!("the stalls do not end"),
-                () = clients.recovery("during the stalls") => {}
+                () = progress => {}
             }
             servers.iter_mut().for_each(Server::cont);
         }
@@ -229,6 +237,10 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             }
         }
         (Event::PatternSubscriber, servers) => subscribe_to_everything(servers, clients).await,
+        // The new clients use other keys for the same locks.
+        (Event::OtherNamespace, servers) => {
+            clients.tell(&format!("deploy {} namespace=other", servers.nodes(cell))).await;
+        }
 
         // The rows of the table in docs/operations.md#changing-the-servers
         (Event::ReplaceServer | Event::AddServers, Servers::Independent { servers, .. }) => {
@@ -295,14 +307,6 @@ async fn swap_behind_waiters(master: &Server, replica: &Server, address: &Proxy,
     address.lead_to(replica.port());
     master.type_in::<()>(&format!("REPLICAOF 127.0.0.1 {}", replica.port())).await;
     master.type_in::<()>("CLIENT UNPAUSE").await;
-}
-
-/// After this time, the clients have read the last replies of a killed server. So an exception covers no later guard.
-async fn stay_down(cell: Cell, clients: &mut Clients) {
-    sleep(DOWN).await;
-    if cell.has_exception() {
-        clients.tell("excuse").await;
-    }
 }
 
 async fn is_master(server: &Server) -> bool {

@@ -10,8 +10,7 @@
 //! `--jobs` sets how many cells run at once. Each needs up to a tenth of a core. With less, its clients exceed their timeouts, and
 //! make no progress. A cell `Shipped/` counts as three.
 //!
-//! `--load` names the load of a released version, which `tests/versions/build` builds. `--released` names the
-//! folder that this script prints, with `REDLOCK_TEST_SIZE=full`: a mutex of each released version then competes with the [readers].
+//! `--planted` runs only a cell with a [planted fault](PLANTED), which must fail.
 //!
 //! The matrix needs `redis-server` 7 or later, or the server program in `REDLOCK_TEST_SERVER`. The cells
 //! `Shipped/` also run on Redis 6.2.
@@ -27,7 +26,6 @@ mod servers;
 mod shipped;
 mod slots;
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -37,13 +35,14 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::executor::block_on;
 use tokio::sync::Semaphore;
 
-use self::cells::{Cell, SHORT};
+use self::cells::{Cell, PLANTED, SHORT};
 
 /// The first arguments of the child processes.
 const LOAD: &str = "load";
 const HOLDS: &str = "holds";
 
-const USAGE: &str = "usage: redlock-matrix [--short] [--seconds NUMBER] [--jobs NUMBER] [--load PROGRAM] [--released FOLDER] [WORD...]";
+const USAGE: &str =
+    "usage: redlock-matrix [--short | --planted] [--seconds NUMBER] [--jobs NUMBER] [WORD...]";
 
 const LEGEND: &str = "\
 plain/fenced   4 kinds (mutex, set, semaphore, job) / 2 kinds (fenced mutex, election)
@@ -58,8 +57,6 @@ struct Options {
     /// After the first round, cells start again until this time has passed.
     length: Duration,
     jobs: usize,
-    load: PathBuf,
-    released: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -72,7 +69,7 @@ fn main() -> ExitCode {
 }
 
 fn matrix() -> ExitCode {
-    let Some(Options { cells, length, jobs, load, released }) = options(std::env::args().skip(1)) else {
+    let Some(Options { cells, length, jobs }) = options(std::env::args().skip(1)) else {
         eprintln!("{USAGE}\ncells:");
         Cell::all().for_each(|cell| eprintln!("  {cell}"));
         return ExitCode::from(2);
@@ -90,7 +87,7 @@ fn matrix() -> ExitCode {
         }
         let cell = cells[number % cells.len()];
         let _jobs = block_on(free_jobs.acquire_many(cell.jobs().min(jobs) as u32)).expect("never closed");
-        match run_apart(cell, &load, released.as_deref()) {
+        match run_apart(cell) {
             Ok(Some(outcome)) => {
                 println!("ok      {cell:39} {outcome}");
                 passed.fetch_add(1, Ordering::Relaxed);
@@ -121,10 +118,10 @@ fn matrix() -> ExitCode {
 }
 
 /// Runs a cell on its own thread, so that a panic ends only this cell.
-fn run_apart(cell: Cell, load: &Path, released: Option<&Path>) -> Result<Option<String>, String> {
+fn run_apart(cell: Cell) -> Result<Option<String>, String> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(run::run(cell, load, released))
+        runtime.expect("a runtime").block_on(run::run(cell))
     };
     let builder = thread::Builder::new().name(cell.to_string());
     let (started, started_by_wall_clock) = (Instant::now(), SystemTime::now());
@@ -145,17 +142,14 @@ fn run_apart(cell: Cell, load: &Path, released: Option<&Path>) -> Result<Option<
 }
 
 fn options(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
-    let load = std::env::current_exe().expect("this program");
-    let mut options =
-        Options { cells: Cell::all().collect(), length: Duration::ZERO, jobs: 10, load, released: None };
+    let mut options = Options { cells: Cell::all().collect(), length: Duration::ZERO, jobs: 10 };
     let mut words = Vec::new();
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--short" => (options.cells, options.jobs) = (SHORT.to_vec(), options.jobs.min(5)),
+            "--planted" => options.cells = vec![PLANTED],
             "--seconds" => options.length = Duration::from_secs(arguments.next()?.parse().ok()?),
             "--jobs" => options.jobs = arguments.next()?.parse().ok().filter(|jobs| *jobs > 0)?,
-            "--load" => options.load = arguments.next()?.into(),
-            "--released" => options.released = Some(arguments.next()?.into()),
             _ => words.push(argument),
         }
     }

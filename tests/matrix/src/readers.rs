@@ -1,36 +1,28 @@
-//! The readers and writers of one lock, in several processes. With `--released`, a mutex of each released version joins them,
-//! and a fenced mutex of each version since 0.1.2.
+//! The readers and writers of one lock, in several processes.
 //!
 //! Each process [reports](crate::holds) when its guards were valid. Only two readers may overlap.
-
-use std::path::{Path, PathBuf};
 
 use harness::judge::{Hold, Moment, assert_no_violation};
 use harness::load::Kind;
 
 use crate::HOLDS;
-use crate::cells::{Cell, Deployment, Event};
+use crate::cells::{Cell, Event};
 use crate::clients::{Clients, wait_until_empty};
 
-/// 0.1.2. Earlier versions have known bugs, except with plain mutexes on independent servers.
-const FIRST_FOR_ALL_CELLS: &str = "0f72059";
-
 pub(crate) struct Readers {
-    cell: Cell,
-    released: Option<PathBuf>,
     /// Each process with its name as a holder.
     processes: Vec<(String, Kind, Clients)>,
 }
 
 impl Readers {
-    /// Starts nothing if the cell allows overlaps, changes the settings of its clients, or needs short-lived ones.
-    pub(crate) fn start(cell: Cell, nodes: &str, released: Option<&Path>) -> Self {
-        let mut readers = Readers { cell, released: released.map(Path::to_owned), processes: Vec::new() };
+    /// Starts nothing if the cell changes the settings of its clients, or needs short-lived ones.
+    pub(crate) fn start(cell: Cell, nodes: &str) -> Self {
+        let mut readers = Readers { processes: Vec::new() };
         let changes_clients = matches!(
             cell.1,
             Event::ReplaceServer | Event::AddServers | Event::ChangeMaxTtl | Event::ShortLivedClients
         );
-        if !cell.has_exception() && !changes_clients {
+        if !changes_clients {
             readers.deploy(nodes);
         }
         readers
@@ -39,25 +31,10 @@ impl Readers {
     /// Replaces all processes, and forgets their holds.
     pub(crate) fn deploy(&mut self, nodes: &str) {
         self.processes.clear();
-        let protection = if self.cell.is_strict() { "strict" } else { "standard" };
-        let mut start = |program: &Path, version: &str, kind: Kind| {
-            let name = format!("{kind:?} #{} ({version})", self.processes.len());
-            let process = Clients::start(program, &[HOLDS, &format!("{kind:?}"), nodes, protection]);
-            self.processes.push((name, kind, process));
-        };
         for kind in [Kind::Read, Kind::Read, Kind::Write, Kind::FencedWrite] {
-            start(&std::env::current_exe().expect("this program"), "present", kind);
-        }
-        let Some(folder) = &self.released else { return };
-        let program = |version| folder.join(format!("holds-{version}"));
-        let versions = include_str!("../../released/commits").lines().map(|commit| &commit[..7]);
-        if matches!(self.cell.0, Deployment::OneServer | Deployment::ThreeServers) {
-            for version in versions.clone() {
-                start(&program(version), version, Kind::Mutex);
-            }
-        }
-        for version in versions.skip_while(|version| *version != FIRST_FOR_ALL_CELLS) {
-            start(&program(version), version, Kind::Fenced);
+            let name = format!("{kind:?} #{}", self.processes.len());
+            let process = Clients::start(&[HOLDS, &format!("{kind:?}"), nodes]);
+            self.processes.push((name, kind, process));
         }
     }
 

@@ -1,6 +1,5 @@
 //! Runs one cell: starts new servers and the load, causes the event, and checks the outcome. A violation is a panic.
 
-use std::path::Path;
 use std::time::Duration;
 
 use harness::Server;
@@ -23,24 +22,23 @@ const MAX_DURING: Traffic = Traffic { commands: 3_000, connects: 200, open: 100 
 const MAX_AFTERWARDS: Traffic = Traffic { commands: 3_000, connects: 20, open: 100 };
 
 /// Returns the line for the report, or `None` if the server does not support the event.
-pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Option<String> {
+pub(crate) async fn run(cell: Cell) -> Option<String> {
     if cell.1 == Event::AtomicMigration && !slots::has_atomic_migration(&Server::start().await).await {
         return None;
     }
     let mut servers = Servers::start(cell).await;
     events::prepare(cell, &mut servers).await;
-    let mut clients = Clients::start(load, &[LOAD]);
-    let protection = if cell.is_strict() { " restart_protection=strict" } else { "" };
+    let mut clients = Clients::start(&[LOAD]);
     if cell.0 == Deployment::Shipped {
         clients.tell(&format!("parts {}", shipped::PARTS)).await;
     }
-    clients.tell(&format!("deploy {}{protection}", servers.nodes(cell))).await;
+    clients.tell(&format!("deploy {}", servers.nodes(cell))).await;
     clients.progress("at the start").await;
-    let mut readers = Readers::start(cell, &servers.nodes(cell), released);
+    let mut readers = Readers::start(cell, &servers.nodes(cell));
     if let Servers::Shipped(servers) = &servers {
         shipped::age_locks(servers).await;
     }
-    // The servers must be older than `max_ttl`, or the exception for new servers applies.
+    // Each server must be able to vote.
     sleep(Duration::from_secs(13).saturating_sub(servers.uptime().await)).await;
     clients.progress("before the event").await;
     readers.progress("before the event").await;
@@ -70,11 +68,7 @@ pub(crate) async fn run(cell: Cell, load: &Path, released: Option<&Path>) -> Opt
     let commands = format!("commands {:4}→{:<4}", during.commands, afterwards.commands);
     let connects =
         format!("connects {:3}→{:<2}  open {:2}", during.connects, afterwards.connects, afterwards.open);
-    let excused = match clients.ask("excused").await.as_str() {
-        "0" => String::new(),
-        count => format!("  {count} overlaps within the documented exception"),
-    };
-    Some(format!("{measurements}  {commands}  {connects}  rwlock {rwlock_holds:3}{excused}{restart}"))
+    Some(format!("{measurements}  {commands}  {connects}  rwlock {rwlock_holds:3}{restart}"))
 }
 
 /// A stalled disk or a busy machine can delay a restart so much that the library need not keep its locks.

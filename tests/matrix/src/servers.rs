@@ -39,7 +39,7 @@ impl Servers {
                 let spare = if matches!(event, Event::ReplaceServer | Event::AddServers) { 2 } else { 0 };
                 let servers = Cluster::start(listed + spare).await.servers;
                 let proxies = match event {
-                    Event::PowerFailure | Event::PowerFailureStrict | Event::Distance => {
+                    Event::PowerFailure | Event::Distance => {
                         join_all(servers.iter().map(|server| Proxy::before(server.port()))).await
                     }
                     _ => Vec::new(),
@@ -85,7 +85,7 @@ impl Servers {
             }
             Servers::Shipped(servers) => shipped::nodes(servers),
             Servers::MovingAddress { address, .. } => address.address(),
-            // The default user, as in the other deployments. Released versions need other ACL permissions.
+            // The default user, as in the other deployments.
             Servers::Sentinel(watched) => watched.address().replace("locks:secret@", ""),
             Servers::Cluster(cluster) => match cell {
                 Cell(Deployment::ClusterThreeVotes, _) => cluster.address() + "?votes=3",

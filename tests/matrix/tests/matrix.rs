@@ -1,6 +1,6 @@
-//! Runs the short form of the matrix, or all of it with `REDLOCK_TEST_SIZE=full`, and checks that it finds a known bug.
+//! Runs the short form of the matrix, or all of it with `REDLOCK_TEST_SIZE=full`, and checks that it finds a planted fault.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use harness::size::sized;
 
@@ -28,17 +28,10 @@ fn shipped_servers_keep_their_locks_in_a_restart() {
     assert!(status.success(), "see the report above");
 }
 
-/// That version gives a released lock to all waiters that are still subscribed to the former master.
 #[test]
-#[ignore = "needs minutes, and the history of the repository"]
-fn extra_heavy_several_holders_of_21a7e39_are_found() {
-    let mut build = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../versions/build"));
-    build.env("CARGO_TARGET_DIR", concat!(env!("CARGO_TARGET_TMPDIR"), "/..")).stderr(Stdio::inherit());
-    let built = build.output().expect("bash");
-    assert!(built.status.success(), "the released versions cannot be built");
-    let load = format!("{}/load-21a7e39", String::from_utf8_lossy(&built.stdout).trim());
-    let output =
-        matrix().args(["--load", &load, "MovingAddress/LosslessFailover"]).output().expect("it runs");
+#[ignore = "needs half a minute"]
+fn planted_fault_is_reported_as_an_overlap() {
+    let output = matrix().arg("--planted").output().expect("it runs");
     let report = String::from_utf8_lossy(&output.stdout);
-    assert!(report.contains("overlap: "), "{report}");
+    assert!(!output.status.success() && report.contains("overlap: "), "{report}");
 }

@@ -208,7 +208,7 @@ impl Checker {
                 !world.scope().are_readers(*other, client) && world.holds_until(*other).is_some()
             };
             let other = holds_until.and_then(|_| (0..client).rfind(is_rival));
-            if let Some(other) = other.filter(|other| self.must_exclude(world, *other, client)) {
+            if let Some(other) = other.filter(|_| world.scope().forbids_two_holders) {
                 return Err(Violation::TwoHolders(other, client));
             }
             self.follow(world, client, holds_until)?;
@@ -218,12 +218,6 @@ impl Checker {
             }
         }
         Ok(())
-    }
-
-    /// Whether these two clients must not hold the lock at the same time.
-    fn must_exclude(&self, world: &World, one: ClientIndex, other: ClientIndex) -> bool {
-        let former = if self.seen[one].another_won_at.is_some() { one } else { other };
-        world.scope().forbids_two_holders && (!world.scope().is_prompt || world.is_in_touch(former))
     }
 
     /// The token of the last lock.
@@ -330,7 +324,8 @@ impl Checker {
                     return Err(Violation::LostWithoutCause(*client));
                 }
             }
-            Note::Job { client, before, state, silent, lost } => {
+            Note::Job { client, before, state, is_locked, silent, lost } => {
+                self.job_may_be_recorded |= *is_locked && matches!(state, JobState::Recording { .. });
                 return self.check_job(world, *client, (*before, *state), (*silent, *lost));
             }
             Note::Woken { client } => {
@@ -372,7 +367,6 @@ impl Checker {
         if state == JobState::Extending && !self.job_may_be_recorded {
             return Err(Violation::SkippedWithoutSuccess(client));
         }
-        self.job_may_be_recorded |= is_recording && world.holds_until(client).is_some();
         // A job that is recorded before it starts must not start again.
         let has_started = !is_reading && state == JobState::Running;
         self.job_is_done |= has_started || state == JobState::Ended(JobEnd::Ran);

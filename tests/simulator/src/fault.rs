@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use crate::choose::Seeded;
 use crate::protocol::wire::NodeIndex;
 
 /// A fault, or the end of one.
@@ -52,10 +53,12 @@ pub enum Fault {
     Die(usize),
     /// An operator calls `reconfigure` with the settings of this client.
     Reconfigure(usize),
-    /// A node evicts a key that has not expired.
-    Evict(NodeIndex),
+    /// A node evicts a key that has not expired, and counts this. If it lacks that key, it evicts one of another program.
+    Evict(NodeIndex, Victim),
     /// A running node loses all its data (`FLUSHALL`).
     Flush(NodeIndex),
+    /// A program deletes the lock and the witness on one node with `DEL`, which the statistics do not show.
+    Purge(NodeIndex),
     /// A node has a wrong record: its largest fencing token is the largest possible number.
     Corrupt(NodeIndex),
     /// An operator deletes the lock on all nodes.
@@ -68,12 +71,29 @@ pub enum Fault {
     Freeze(usize),
 }
 
+/// A key that a node can evict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Victim {
+    /// The lock key.
+    Lock,
+    /// The set of its readers.
+    Readers,
+    /// Its last fencing token.
+    Token,
+    /// The record of the job.
+    Record,
+    /// The marker of the namespace.
+    Marker,
+    /// The witness of the namespace.
+    Witness,
+}
+
 /// An assumption on which the guarantees depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Assumption {
     /// A1: clocks advance at rates within the drift allowance, and do not jump.
     Rates,
-    /// A2: a node that can vote has not lost a key.
+    /// A2: a node loses keys only in ways that clients can detect.
     Memory,
 }
 
@@ -81,7 +101,7 @@ impl Fault {
     /// The assumption that the fault breaks. Two clients can then hold the lock, and a search should find such a history.
     pub fn breaks(self) -> Option<Assumption> {
         match self {
-            Fault::Evict(_) | Fault::Flush(_) | Fault::Delete => Some(Assumption::Memory),
+            Fault::Delete => Some(Assumption::Memory),
             Fault::JumpForward(_) | Fault::JumpBack(_) | Fault::Freeze(_) => Some(Assumption::Rates),
             _ => None,
         }
@@ -97,8 +117,9 @@ impl Fault {
                 | Fault::Return(_)
                 | Fault::Replace(_)
                 | Fault::Resync(_)
-                | Fault::Evict(_)
+                | Fault::Evict(..)
                 | Fault::Flush(_)
+                | Fault::Purge(_)
                 | Fault::Delete
         )
     }
@@ -147,6 +168,8 @@ pub enum FaultClass {
     Eviction,
     /// FLUSHALL.
     Flushes,
+    /// `DEL` of the lock and the witness. Harmless to fenced locks, and to clients that have seen the witness.
+    Purges,
     /// One node with a wrong fencing token.
     WrongTokens,
     /// Locks that an operator deletes.
@@ -159,7 +182,7 @@ pub enum FaultClass {
 
 impl FaultClass {
     /// The faults that must never lead to two holders.
-    pub const HARMLESS: [FaultClass; 9] = [
+    pub const HARMLESS: [FaultClass; 11] = [
         FaultClass::Crashes,
         FaultClass::Amnesia,
         FaultClass::Staleness,
@@ -169,23 +192,33 @@ impl FaultClass {
         FaultClass::Cuts,
         FaultClass::Pauses,
         FaultClass::Deaths,
+        FaultClass::Flushes,
+        FaultClass::Eviction,
     ];
 
-    /// The faults that must never lead to two holders of a fenced lock. For these locks, nodes detect `FLUSHALL`.
-    pub const HARMLESS_TO_STRICT_KINDS: [FaultClass; 10] = {
-        let mut classes = [FaultClass::Flushes; 10];
-        classes.split_at_mut(9).0.copy_from_slice(&FaultClass::HARMLESS);
-        classes
-    };
+    /// The same for clients with `allow_eviction`, which use no witness.
+    pub const HARMLESS_WITHOUT_WITNESS: &[FaultClass] = FaultClass::HARMLESS.split_at(9).0;
+
+    /// The same for their fenced locks, whose marker detects `FLUSHALL`.
+    pub const HARMLESS_WITH_MARKER_ALONE: &[FaultClass] = FaultClass::HARMLESS.split_at(10).0;
 
     /// The faults that break an assumption.
-    pub const HARMFUL: [FaultClass; 5] = [
-        FaultClass::Eviction,
-        FaultClass::Flushes,
-        FaultClass::Deletions,
-        FaultClass::Jumps,
-        FaultClass::Freezes,
-    ];
+    pub const HARMFUL: [FaultClass; 3] = [FaultClass::Deletions, FaultClass::Jumps, FaultClass::Freezes];
+
+    /// The faults of a seed with plain locks or readers. Some seeds have no witness, because it could hide a mistake in the
+    /// handling of restarts.
+    pub fn for_plain_locks(seed: u64) -> &'static [FaultClass] {
+        if has_witness(seed) { &FaultClass::HARMLESS } else { FaultClass::HARMLESS_WITHOUT_WITNESS }
+    }
+
+    /// The same for fenced locks.
+    pub fn for_fenced_locks(seed: u64) -> &'static [FaultClass] {
+        if has_witness(seed) { &FaultClass::HARMLESS } else { FaultClass::HARMLESS_WITH_MARKER_ALONE }
+    }
+}
+
+fn has_witness(seed: u64) -> bool {
+    Seeded::new(seed ^ 0x3174_e550_0000_0000).percent(60)
 }
 
 impl fmt::Display for Fault {
@@ -214,8 +247,9 @@ impl fmt::Display for Fault {
             Fault::Continue(client) => write!(f, "c{} continues", client + 1),
             Fault::Die(client) => write!(f, "c{} dies", client + 1),
             Fault::Reconfigure(client) => write!(f, "c{} calls reconfigure", client + 1),
-            Fault::Evict(node) => write!(f, "n{} evicts the key", node + 1),
+            Fault::Evict(node, victim) => write!(f, "n{} evicts a key: {victim:?}", node + 1),
             Fault::Flush(node) => write!(f, "n{} is flushed", node + 1),
+            Fault::Purge(node) => write!(f, "n{} loses the lock and the witness in a DEL", node + 1),
             Fault::Corrupt(node) => write!(f, "n{} has a wrong fencing token", node + 1),
             Fault::Delete => f.write_str("an operator deletes the lock everywhere"),
             Fault::JumpForward(node) => write!(f, "the clock of n{} jumps forward", node + 1),

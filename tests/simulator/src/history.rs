@@ -11,13 +11,15 @@ use super::choose::{Chooser, Offer, Replay, Seeded};
 use super::early_loss::KeyHistory;
 use super::fault::{Fault, FaultClass};
 use super::mutant::Mutant;
-use super::scope::Scope;
+use super::scope::{Queueing, Scope};
 use super::world::{ClientIndex, Note, Span, Step, World};
 use crate::protocol::event::{Loss, Notice};
 use crate::protocol::once::{JobEnd, JobState};
 use crate::protocol::quorum::Quorum;
+use crate::protocol::readers::READERS;
+use crate::protocol::reservation::is_reservation;
 use crate::protocol::settings::LockConfig;
-use crate::protocol::wire::{Command, Intent};
+use crate::protocol::wire::{Command, Intent, Value};
 
 /// A history that was run.
 #[derive(Clone, Debug)]
@@ -41,6 +43,8 @@ pub struct Reached {
     pub steps: u64,
     /// Commands that claims sent.
     pub sent: u64,
+    /// Those of them that were the attempt of a client in the queue.
+    pub in_turn: u64,
     /// Commands that raised a fencing token.
     pub raised: u64,
     /// Commands that let a node vote for fenced locks.
@@ -74,6 +78,7 @@ impl Reached {
     pub fn add(&mut self, other: Reached) {
         self.steps += other.steps;
         self.sent += other.sent;
+        self.in_turn += other.in_turn;
         self.raised += other.raised;
         self.allowed_votes += other.allowed_votes;
         self.outvoted += other.outvoted;
@@ -93,6 +98,7 @@ impl Reached {
         let notice = match note {
             Note::Sent { command, .. } => {
                 self.sent += 1;
+                self.in_turn += u64::from(command.key().is_in_turn());
                 self.raised += u64::from(matches!(command, Command::Raise { .. }));
                 self.allowed_votes += u64::from(matches!(command, Command::AllowVoting { .. }));
                 self.outvoted +=
@@ -124,9 +130,10 @@ pub fn random(seed: u64, kinds: &[FaultClass], mutant: Option<Mutant>, most: usi
     live(&scope, &mut Seeded::new(seed), most)
 }
 
-/// Runs a random history with fenced locks.
+/// Runs a random history with fenced locks. Their waiters always queue. If they were only notified, they could notify each other
+/// with their roll-backs for as long as too few nodes can vote, and without any delay, time would stand still.
 pub fn random_with_fences(seed: u64, kinds: &[FaultClass], most: usize) -> History {
-    let scope = Arc::new(Scope::drawn_with_fences(seed, kinds));
+    let scope = Arc::new(Scope { queueing: Queueing::All, ..Scope::drawn_with_fences(seed, kinds) });
     live(&scope, &mut Seeded::new(seed), most)
 }
 
@@ -142,16 +149,9 @@ pub fn random_with_other_settings(seed: u64, most: usize) -> History {
     live(&scope, &mut Seeded::new(seed), most)
 }
 
-/// Runs a random history with the default restart protection. Nodes restart so often that sometimes all of them have started
-/// recently.
-pub fn random_with_young_nodes(seed: u64, most: usize) -> History {
-    let scope = Arc::new(Scope::drawn_with_young_nodes(seed));
-    live(&scope, &mut Seeded::new(seed), most)
-}
-
-/// The same with remote nodes, whose restarts a holder may not notice.
-pub fn random_with_young_remote_nodes(seed: u64, most: usize) -> History {
-    let scope = Arc::new(Scope::drawn_with_young_remote_nodes(seed));
+/// Runs a random history in which nodes are often flushed, evict keys, or restart empty.
+pub fn random_with_lost_keys(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_lost_keys(seed));
     live(&scope, &mut Seeded::new(seed), most)
 }
 
@@ -206,13 +206,6 @@ pub fn random_with_deleted_readers(seed: u64, most: usize) -> History {
     let mut scope = Scope::drawn(seed, Mutant::FormerReadersReturn.kinds(), None);
     scope.draw_readers(seed);
     scope.forbids_two_holders = false;
-    live(&Arc::new(scope), &mut Seeded::new(seed), most)
-}
-
-/// Runs a random history with young nodes and late messages. All clients knew the former server processes.
-pub fn random_with_seen_restarts(seed: u64, most: usize) -> History {
-    let scope = Scope::drawn_with_young_nodes(seed);
-    let scope = Scope { is_prompt: false, overlooks_restarts: false, connects_late: false, ..scope };
     live(&Arc::new(scope), &mut Seeded::new(seed), most)
 }
 
@@ -312,6 +305,9 @@ impl fmt::Display for History {
 /// With this many steps at one moment, the history is in an endless loop.
 const MOST_AT_ONCE: u32 = 10_000;
 
+/// Longer than the longest window of a reservation, also on a slow clock.
+const MAX_RESERVATION: Duration = Duration::from_millis(2_100);
+
 /// A world that is checked after every step.
 struct Life {
     world: World,
@@ -397,6 +393,8 @@ impl Life {
             self.agree_on_settings()?;
         }
         let bound = self.world.scope().patience();
+        self.settle(bound)?;
+        self.calm_step(Step::Look)?;
         self.settle(bound)?;
         self.nothing_is_left()?;
         self.pass(bound, Span::Ttl)?;
@@ -495,14 +493,25 @@ impl Life {
     }
 
     /// Waits until `hold_at_least` is over, and then checks that no key is left. Keys that arrived too late to be released are
-    /// allowed.
+    /// allowed. A reservation may stay until its window ends, because its waiter can be gone.
     fn nothing_is_left(&mut self) -> Result<(), Violation> {
         self.pass(self.world.scope().longest_linger(), Span::Micros(100_000))?;
+        self.none_is_left(|value| !is_reservation(value))?;
+        if self.world.standing().iter().any(|(_, value, _)| is_reservation(value)) {
+            self.pass(MAX_RESERVATION, Span::Micros(100_000))?;
+        }
+        self.none_is_left(is_reservation)
+    }
+
+    fn none_is_left(&self, is_checked: fn(&Value) -> bool) -> Result<(), Violation> {
         let left = self.world.standing().into_iter().find(|(_, value, excused)| {
             let dead = (0..self.world.scope().clients).any(|client| {
-                !self.world.is_alive(client) && value.holder() == Some(&format!("c{}", client + 1))
+                // If their set was evicted, the key of readers names none of them.
+                let may_be_its_key = value.holder() == Some(&format!("c{}", client + 1))
+                    || value.as_bytes() == READERS && self.world.scope().is_reader(client);
+                !self.world.is_alive(client) && may_be_its_key
             });
-            !excused && !dead
+            is_checked(value) && !excused && !dead
         });
         left.map_or(Ok(()), |(node, value, _)| Err(Violation::LeftBehind(node, value)))
     }

@@ -48,11 +48,11 @@ const fn mode(option: &'static str, help: &'static str, history: fn(u64, usize) 
 }
 
 #[rustfmt::skip]
-const MODES: [Mode; 16] = [
+const MODES: [Mode; 14] = [
     mode("--plain", "locks without fencing tokens (the default)",
-        |seed, steps| random(seed, &FaultClass::HARMLESS, None, steps)),
+        |seed, steps| random(seed, FaultClass::for_plain_locks(seed), None, steps)),
     mode("--fences", "locks with fencing tokens",
-        |seed, steps| history::random_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS, steps)),
+        |seed, steps| history::random_with_fences(seed, FaultClass::for_fenced_locks(seed), steps)),
     mode("--new", "the same, in a namespace that is new", history::random_in_new_namespace),
     mode("--settings", "the same, with two lists of nodes, and reconfigure", history::random_with_other_settings),
     mode("--wrong-tokens", "the same, and one node has a wrong token", history::random_with_wrong_tokens),
@@ -65,12 +65,7 @@ const MODES: [Mode; 16] = [
     mode("--failovers", "Sentinels replace the masters of nodes", history::random_with_failovers),
     mode("--slow", "most replies take longer than the node timeout", history::random_with_slow_quorum),
     mode("--hard-timeout", "the same, with the node timeout as a hard limit", history::random_with_hard_timeout),
-    mode("--young", "nodes often restart all at once, with the default restart protection",
-        history::random_with_young_nodes),
-    mode("--seen-restarts", "the same with late messages, and clients that knew the former processes",
-        history::random_with_seen_restarts),
-    mode("--remote", "the same with remote nodes, and holders that hear nothing of the restarts",
-        history::random_with_young_remote_nodes),
+    mode("--lost-keys", "nodes are often flushed, evict keys, or restart empty", history::random_with_lost_keys),
 ];
 
 fn main() -> ExitCode {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::choose::Seeded;
-use super::fault::FaultClass;
+use super::fault::{FaultClass, Victim};
 use super::mutant::Mutant;
 use super::world::Span;
 use crate::protocol::claim::retry::AcquireDeadline;
@@ -30,6 +30,8 @@ pub struct Scope {
     pub clients: usize,
     /// How many of the first clients are readers.
     pub readers: usize,
+    /// Which of the other clients ask for reservations.
+    pub queueing: Queueing,
     /// The acquire calls that clients can make. They all have the same `max_ttl` and drift.
     pub options: Vec<AcquireCall>,
     /// How precisely nodes expire keys.
@@ -58,6 +60,8 @@ pub struct Scope {
     pub folds: bool,
     /// How much too fast each clock runs, in parts per million. First the nodes, then the clients.
     pub rates: Vec<i32>,
+    /// How far the clock of each node is ahead at the start. Missing entries are zero.
+    pub skews: Vec<Duration>,
     /// The seed for the random part of the pauses between attempts. `None` for no random part.
     pub jitter: Option<u64>,
     /// The largest number of claims per client.
@@ -68,14 +72,12 @@ pub struct Scope {
     pub forgets_releases: bool,
     /// Whether answers arrive at once, so that only commands are ever in flight.
     pub answers_at_once: bool,
-    /// Whether commands and answers take only milliseconds, except for clients that are paused or cut off. Two clients may hold
-    /// the lock at the same time if the first one is paused or cut off: [`RestartProtection::Standard`] does not prevent that.
-    pub is_prompt: bool,
-    /// Whether clients take young nodes for a new deployment although they knew their former processes. They stand for clients that
-    /// start after the restart, and for released versions.
-    pub overlooks_restarts: bool,
-    /// Whether clients reach the nodes over a network, and not over loopback.
-    pub is_remote: bool,
+    /// Whether clients look at the witness. Otherwise they have `allow_eviction`.
+    pub uses_witness: bool,
+    /// Whether the nodes have no witness at the start. Otherwise they have an old one.
+    pub is_first_use: bool,
+    /// Whether a look arrives in a step of its own, and not together with the command before it.
+    pub splits_batches: bool,
     /// Whether all notifications to waiters are lost.
     pub messages_are_lost: bool,
     /// The largest number of times that a holder extends its lock itself, or is told that its key may have changed.
@@ -112,6 +114,18 @@ pub enum Sort {
         /// it. Otherwise, a client that is paused or cut off could hold the lock together with another.
         is_new: bool,
     },
+}
+
+/// Which clients ask for a [reservation](crate::protocol::reservation) while they wait. For the others, a notification is only a
+/// hint, as for the waiters of a permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Queueing {
+    /// All clients.
+    All,
+    /// Every second client, so that a wait list has both kinds of entries.
+    Mixed,
+    /// No client.
+    Off,
 }
 
 /// An acquire call.
@@ -176,7 +190,8 @@ pub struct StepWeights {
 }
 
 impl Scope {
-    /// Draws the scope of one random history. Each seed uses some of the fault groups in `kinds`.
+    /// Draws the scope of one random history. Each seed uses some of the fault groups in `kinds`. Clients use the witness if
+    /// evictions are among them.
     pub fn drawn(seed: u64, kinds: &[FaultClass], mutant: Option<Mutant>) -> Scope {
         let mut chance = Seeded::new(seed ^ 0x5c0b_e000_0000_0000);
         let nodes = match mutant.and_then(Mutant::nodes) {
@@ -185,6 +200,20 @@ impl Scope {
         };
         let clients = chance.one_of(&[2, 2, 3, 3, 4]);
         let connects_late = chance.percent(10);
+        let uses_witness = kinds.contains(&FaultClass::Eviction);
+        let mut about_witness = Seeded::new(seed ^ 0x100c_0000_0000_0000);
+        let mut about_queue = Seeded::new(seed ^ 0x71c4_e700_0000_0000);
+        let queueing = about_queue.one_of(&[
+            Queueing::All,
+            Queueing::All,
+            Queueing::All,
+            Queueing::Mixed,
+            Queueing::Off,
+        ]);
+        // Below and above the error at which a waiter replaces its ticket. No mutant needs a skew.
+        let skews =
+            (0..nodes).filter(|_| mutant.is_none()).map(|_| about_queue.one_of(&[0, 0, 30, 400, 1_000]));
+        let skews = skews.map(Duration::from_millis).collect();
         let kinds: Vec<FaultClass> = kinds
             .iter()
             .copied()
@@ -197,6 +226,7 @@ impl Scope {
             nodes,
             clients,
             readers: 0,
+            queueing,
             options: drawn_wishes(&mut chance, nodes),
             precision: chance.one_of(&[Precision::Early, Precision::Milliseconds]),
             protection: RestartProtection::Strict,
@@ -206,13 +236,14 @@ impl Scope {
             must_reach_all: false,
             mutant,
             forbids_two_holders: true,
-            is_prompt: false,
-            overlooks_restarts: false,
-            is_remote: false,
+            uses_witness,
+            is_first_use: about_witness.percent(15),
+            splits_batches: about_witness.percent(30),
             connects_late,
             in_order: false,
             folds: false,
             rates: (0..nodes + clients).map(|_| chance.one_of(&[0, 4_900, -4_900, 1_000])).collect(),
+            skews,
             jitter: Some(seed),
             most_claims: u32::MAX,
             most_attempts: u32::MAX,
@@ -235,8 +266,8 @@ impl Scope {
             if mutant.is_of_jobs() {
                 scope.draw_jobs(seed);
             }
-            if mutant.is_of_young_nodes() {
-                scope.restart_often();
+            if mutant.is_of_witness() {
+                scope.lose_keys_often(seed);
             }
             if mutant.is_of_readers() {
                 scope.draw_readers(seed);
@@ -246,50 +277,54 @@ impl Scope {
         scope
     }
 
-    /// Draws a scope with the default restart protection. Nodes restart so often that sometimes all of them have started
-    /// recently.
-    pub fn drawn_with_young_nodes(seed: u64) -> Scope {
-        let mut scope = Scope::drawn(seed, &[], None);
-        scope.restart_often();
-        scope
-    }
-
-    /// The same with remote nodes. A holder that is paused or partitioned hears nothing of their restarts.
-    pub fn drawn_with_young_remote_nodes(seed: u64) -> Scope {
-        let mut scope = Scope::drawn_with_young_nodes(seed);
-        scope.move_nodes_away();
-        scope
-    }
-
-    pub(super) fn move_nodes_away(&mut self) {
-        (self.is_remote, self.is_prompt) = (true, false);
-    }
-
-    fn restart_often(&mut self) {
-        (self.protection, self.is_prompt) = (RestartProtection::Standard, true);
-        self.overlooks_restarts = true;
-        for wish in &mut self.options {
-            // If all nodes have started recently, they can vote after two seconds. A lock must last longer than that.
-            let long = |ttl: Ttl| Ttl::from_millis(ttl.as_millis() * 5);
-            let config = (*wish.config).clone();
-            wish.config =
-                Arc::new(LockConfig { ttl: long(config.ttl), max_ttl: long(config.max_ttl), ..config });
+    /// Draws a scope in which nodes often lose keys, also while the holder is paused or cut off. Some seeds have fenced locks, jobs
+    /// or readers.
+    pub fn drawn_with_lost_keys(seed: u64) -> Scope {
+        let mut scope = match seed % 4 {
+            0 => Scope::drawn_with_fences(seed, &FaultClass::HARMLESS),
+            _ => Scope::drawn(seed, &FaultClass::HARMLESS, None),
+        };
+        match seed % 4 {
+            1 => scope.draw_jobs(seed / 4),
+            2 => scope.draw_readers(seed),
+            _ => {}
         }
-        self.most_faults = 30;
-        let weather = &mut self.weather;
-        weather.spans = vec![(Span::Micros(100), 5), (Span::Micros(700_000), 20), (Span::UntilDue, 10)];
-        (weather.dial, weather.arrive, weather.hear, weather.wake) = (500, 1_000, 1_000, 1_000);
-        (weather.mending, weather.release) = (30, 2);
-        weather.faults = vec![(FaultClass::Amnesia, 10), (FaultClass::Cuts, 2), (FaultClass::Pauses, 2)];
+        scope.lose_keys_often(seed);
+        scope
+    }
+
+    fn lose_keys_often(&mut self, seed: u64) {
+        use FaultClass::{Amnesia, Cuts, Eviction, Flushes, Pauses, Purges};
+        let mut chance = Seeded::new(seed ^ 0x1055_0000_0000_0000);
+        let losses: [&[_]; 4] = [&[Flushes], &[Eviction], &[Amnesia], &[Flushes, Eviction, Amnesia]];
+        let faults = chance.one_of(&losses).iter().map(|class| (*class, 3));
+        self.weather.faults = faults.chain([(Cuts, 1), (Pauses, 1)]).collect();
+        self.most_faults = chance.one_of(&[3, 10, 30]);
+        self.connects_late = chance.percent(30);
+        if (!self.connects_late || matches!(self.sort, Sort::Fenced { .. })) && chance.percent(25) {
+            self.weather.faults.push((Purges, 3));
+        }
+    }
+
+    /// The keys that a node can evict. Without a witness, only the lock matters.
+    pub(super) fn victims(&self) -> impl Iterator<Item = Victim> {
+        let others: &[_] = match self.sort {
+            _ if !self.uses_witness => &[],
+            Sort::Plain => &[Victim::Witness],
+            Sort::Once { .. } => &[Victim::Witness, Victim::Record],
+            Sort::Fenced { .. } => &[Victim::Witness, Victim::Token, Victim::Marker],
+        };
+        let readers = (self.readers > 0).then_some(Victim::Readers);
+        [Victim::Lock].into_iter().chain(others.iter().copied()).chain(readers)
     }
 
     /// Draws a scope in which most replies take longer than the node timeout. Nodes also stall, together or in turn, and connections
     /// break. Some seeds have fenced locks, jobs or readers.
     pub fn drawn_with_slow_quorum(seed: u64) -> Scope {
         let mut scope = match seed % 4 {
-            0 => Scope::drawn_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS),
+            0 => Scope::drawn_with_fences(seed, FaultClass::for_fenced_locks(seed)),
             1 => Scope::drawn_with_jobs(seed),
-            _ => Scope::drawn(seed, &FaultClass::HARMLESS, None),
+            _ => Scope::drawn(seed, FaultClass::for_plain_locks(seed), None),
         };
         if seed % 4 == 2 {
             scope.draw_readers(seed);
@@ -314,7 +349,7 @@ impl Scope {
     /// Draws a scope with the settings of candidates in an `Election`: they step down long before the lease
     /// ends, and campaign again after a loss.
     pub fn drawn_with_elections(seed: u64) -> Scope {
-        let mut scope = Scope::drawn_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS);
+        let mut scope = Scope::drawn_with_fences(seed, FaultClass::for_fenced_locks(seed));
         let config = &scope.options[0].config;
         let (lease, drift) = (config.max_ttl.as_duration(), config.drift);
         let renew_deadline = lease * 2 / 3;
@@ -338,8 +373,8 @@ impl Scope {
     /// Draws a scope in which Sentinels replace masters. Every second seed has fenced locks.
     pub fn drawn_with_failovers(seed: u64) -> Scope {
         let mut scope = match seed % 2 {
-            0 => Scope::drawn(seed, &FaultClass::HARMLESS, None),
-            _ => Scope::drawn_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS),
+            0 => Scope::drawn(seed, FaultClass::for_plain_locks(seed), None),
+            _ => Scope::drawn_with_fences(seed, FaultClass::for_fenced_locks(seed)),
         };
         scope.most_faults = scope.most_faults.max(3);
         scope.weather.faults.push((FaultClass::Failovers, 5));
@@ -351,14 +386,13 @@ impl Scope {
         self.weather.faults.iter().any(|(class, _)| *class == FaultClass::Failovers)
     }
 
-    /// Draws a scope with readers, and with plain or fenced writers. Some seeds have failovers or young nodes.
+    /// Draws a scope with readers, and with plain or fenced writers. Some seeds have failovers.
     pub fn drawn_with_readers(seed: u64) -> Scope {
         let mut scope = match seed % 5 {
-            0 => Scope::drawn_with_fences(seed, &FaultClass::HARMLESS),
-            1 => Scope::drawn_with_young_nodes(seed),
-            // The even seeds have plain locks. `FLUSHALL` is not harmless to readers.
+            0 => Scope::drawn_with_fences(seed, FaultClass::for_plain_locks(seed)),
+            // The even seeds have plain locks. The marker does not protect readers from `FLUSHALL`.
             2 => Scope::drawn_with_failovers(seed.wrapping_mul(2)),
-            _ => Scope::drawn(seed, &FaultClass::HARMLESS, None),
+            _ => Scope::drawn(seed, FaultClass::for_plain_locks(seed), None),
         };
         scope.draw_readers(seed);
         scope
@@ -374,6 +408,16 @@ impl Scope {
         client < self.readers
     }
 
+    /// Whether a client asks for reservations.
+    pub(super) fn queues(&self, client: usize) -> bool {
+        match self.queueing {
+            _ if self.is_reader(client) => false,
+            Queueing::All => true,
+            Queueing::Mixed => client % 2 == 1,
+            Queueing::Off => false,
+        }
+    }
+
     /// Whether these clients may hold the lock together.
     pub(super) fn are_readers(&self, one: usize, other: usize) -> bool {
         self.is_reader(one) && self.is_reader(other)
@@ -381,7 +425,7 @@ impl Scope {
 
     /// Draws a scope in which clients run a job once.
     pub fn drawn_with_jobs(seed: u64) -> Scope {
-        let mut scope = Scope::drawn(seed, &FaultClass::HARMLESS, None);
+        let mut scope = Scope::drawn(seed, FaultClass::for_plain_locks(seed), None);
         scope.draw_jobs(seed);
         scope
     }
@@ -407,7 +451,7 @@ impl Scope {
 
     /// Draws a scope in which every second client has another list of nodes, and operators call `reconfigure` beside restarts.
     pub fn drawn_with_other_settings(seed: u64) -> Scope {
-        let mut scope = Scope::drawn_with_fences(seed, &FaultClass::HARMLESS_TO_STRICT_KINDS);
+        let mut scope = Scope::drawn_with_fences(seed, FaultClass::for_fenced_locks(seed));
         if seed.is_multiple_of(2) {
             scope.replace_a_node();
         } else {
@@ -502,7 +546,8 @@ impl Scope {
             self.after_data_loss = FencingAfterDataLoss::WaitForAll;
         }
         self.keep_to_the_end();
-        (self.protection, self.connects_late, self.most_faults) = (RestartProtection::Standard, true, 10);
+        // With protection, a new namespace on real servers waits like one that was lost.
+        (self.protection, self.connects_late, self.most_faults) = (RestartProtection::Off, true, 10);
         self.weather.faults = vec![(FaultClass::Flushes, 3), (FaultClass::Pauses, 2), (FaultClass::Cuts, 2)];
     }
 
@@ -634,6 +679,8 @@ pub struct Small {
     pub attempts: u32,
     /// Whether clients wait for the lock and are notified. Otherwise each one tries once, or until a split vote is resolved.
     pub waits: bool,
+    /// Which waiters ask for reservations.
+    pub queueing: Queueing,
     /// Whether all notifications are lost, so that waiters must poll.
     pub messages_are_lost: bool,
     /// When locks are renewed automatically.
@@ -659,6 +706,8 @@ pub struct Small {
     pub faults: (Vec<FaultClass>, u32),
     /// The kind of lock that clients want.
     pub sort: Sort,
+    /// Whether clients look at the witness.
+    pub uses_witness: bool,
     /// Whether only one of several equivalent worlds is searched. Not possible with two attempts, because the second one asks the
     /// nodes in order.
     pub folds: bool,
@@ -671,6 +720,7 @@ impl Default for Small {
             nodes: 1,
             attempts: 1,
             waits: false,
+            queueing: Queueing::Off,
             messages_are_lost: false,
             renewal: Renewal::Never,
             length: TTL + TTL / 2,
@@ -683,6 +733,7 @@ impl Default for Small {
             breaks: 0,
             faults: (Vec::new(), 0),
             sort: Sort::Plain,
+            uses_witness: false,
             folds: true,
         }
     }
@@ -698,6 +749,8 @@ impl Small {
             ttl: TTL,
             max_ttl: TTL,
             renewal: self.renewal,
+            // A short margin lets a holder work longer, so it hides fewer mistakes.
+            margin: (self.renewal == Renewal::Never).then_some(Duration::from_millis(5)),
             node_timeout,
             ..LockOptions::default()
         };
@@ -705,7 +758,7 @@ impl Small {
         let (kinds, most_faults) = &self.faults;
         let is_a_restart = |kind: &FaultClass| matches!(kind, FaultClass::Crashes | FaultClass::Amnesia);
         let folds = self.folds && self.attempts == 1 && !self.waits && kinds.iter().all(is_a_restart);
-        let folds = folds && self.renewal == Renewal::Never;
+        let folds = folds && self.renewal == Renewal::Never && !self.uses_witness;
         // If a node restarts, a client with fenced locks asks the other nodes. So the nodes are not interchangeable.
         let folds = match self.sort {
             Sort::Plain => folds,
@@ -716,6 +769,7 @@ impl Small {
             nodes: self.nodes,
             clients: self.clients,
             readers: 0,
+            queueing: self.queueing,
             options: vec![AcquireCall { config, wait: self.waits.then_some(TTL), without_restarts: false }],
             precision: Precision::Exact,
             protection: RestartProtection::Strict,
@@ -725,13 +779,14 @@ impl Small {
             must_reach_all: false,
             mutant,
             forbids_two_holders: true,
-            is_prompt: false,
-            overlooks_restarts: false,
-            is_remote: false,
+            uses_witness: self.uses_witness,
+            is_first_use: false,
+            splits_batches: !self.answers_at_once,
             connects_late: false,
             in_order: !folds,
             folds,
             rates: Vec::new(),
+            skews: Vec::new(),
             jitter: None,
             most_claims: 1,
             most_attempts: self.attempts,

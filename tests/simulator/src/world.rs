@@ -1,5 +1,5 @@
 //! Simulates clients, nodes, their clocks, and the network between them, one step at a time. The claims, the store, the restart
-//! protection and the pending releases are production code. Only the world around them is simulated.
+//! protection, the judgement of the witness and the pending releases are production code. Only the world around them is simulated.
 //!
 //! Nothing here is random: [`offers`](World::offers) lists the possible steps, and [`perform`](World::perform) takes one. Time
 //! passes only in [`Step::Pass`] and [`Fault::Freeze`](super::fault::Fault::Freeze). All other steps take no time, so a delay is
@@ -13,11 +13,12 @@ mod network;
 mod offers;
 mod server;
 mod step;
+mod witness;
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use self::client::{Client, Life, LinkState, Way};
+use self::client::{Client, Life, LinkState};
 pub(super) use self::fold::WorldHasher;
 use self::network::Wire;
 use self::server::Server;
@@ -50,6 +51,8 @@ pub struct World {
 }
 
 impl World {
+    const NAMESPACE: &str = "redlock";
+
     /// Creates a world in which nothing has happened. Clients are connected, unless the scope says otherwise.
     pub fn new(scope: Arc<Scope>) -> World {
         let mut world = World {
@@ -73,6 +76,10 @@ impl World {
                 // A second exchange, in which the client asks whether the node can vote.
                 world.arrive(id);
                 world.receive(id);
+                while world.scope.uses_witness && world.wire(id).is_some_and(|wire| !wire.is_idle()) {
+                    world.arrive(id);
+                    world.receive(id);
+                }
             }
         }
         world
@@ -104,6 +111,7 @@ impl World {
             Step::EndJob { client } => self.end_job(client),
             Step::Extend { client } => self.extend(client),
             Step::Alarm { client } => self.alarm(client),
+            Step::Look => self.send_regular_looks(),
             Step::Release { client } => self.tell(client, &Event::Release),
             Step::HandOff { client } => self.hand_off(client),
             Step::Abandon { client } => self.tell(client, &Event::Abandon),
@@ -180,45 +188,6 @@ impl World {
         self.clients[client].life != Life::Dead
     }
 
-    /// Whether a client is connected to a majority of the nodes, and has received all their answers.
-    pub fn is_in_touch(&self, client: ClientIndex) -> bool {
-        let is_connected = |node: &usize| {
-            let is_up = matches!(self.clients[client].links[*node].state, LinkState::Up(_));
-            is_up && !self.is_stranded(client, *node)
-        };
-        let connected = (0..self.servers.len()).filter(is_connected).count();
-        connected > self.servers.len() / 2 && self.has_heard_all(client)
-    }
-
-    /// Whether a client runs, is connected to all running nodes, and has no commands or answers in flight.
-    fn has_heard_all(&self, client: ClientIndex) -> bool {
-        let state = &self.clients[client];
-        let reaches = |node: usize| {
-            let link = &state.links[node];
-            let is_connected = matches!(link.state, LinkState::Up(_)) && !self.is_stranded(client, node);
-            link.way == Way::Open && (is_connected || !self.server(node).up)
-        };
-        let is_quiet = |wire: &Part<Wire>| {
-            wire.id.client != client || wire.broken || wire.requests.is_empty() && wire.answers.is_empty()
-        };
-        state.life == Life::Running && (0..self.servers.len()).all(reaches) && self.wires.iter().all(is_quiet)
-    }
-
-    /// Whether nothing is in flight or due, except for clients that are paused or cut off. With [`Scope::is_prompt`], more than a
-    /// millisecond can pass only if this is true.
-    fn is_settled(&self) -> bool {
-        let is_due = |client: &Part<Client>| {
-            let now = client.dial.read(self.now);
-            client.wish.iter().any(|wish| now >= wish.claim.wake_at() || wish.won && !wish.in_hand)
-        };
-        let is_cut_off = |client: usize| {
-            let state = &self.clients[client];
-            state.life != Life::Running || state.links.iter().any(|link| link.way != Way::Open)
-        };
-        (0..self.clients.len())
-            .all(|client| is_cut_off(client) || self.has_heard_all(client) && !is_due(&self.clients[client]))
-    }
-
     /// Whether a node runs.
     pub fn is_up(&self, node: NodeIndex) -> bool {
         self.server(node).up
@@ -256,8 +225,7 @@ impl World {
                     && client.is_due_at() == Instant::NEVER
                     && client.ending.iter().all(|wish| wish.claim.wake_at() == Instant::NEVER))
         };
-        self.clients.iter().all(idle)
-            && self.wires.iter().all(|wire| wire.requests.is_empty() && wire.answers.is_empty())
+        self.clients.iter().all(idle) && self.wires.iter().all(|wire| wire.is_idle())
     }
 
     /// Whether all clients whose process still exists are connected to all running nodes.
@@ -272,7 +240,7 @@ impl World {
     }
 
     pub(super) fn key() -> Key {
-        Key::of_lock("redlock", b"resource")
+        Key::of_lock(Self::NAMESPACE, b"resource")
     }
 
     fn pairs(&self) -> Vec<(ClientIndex, NodeIndex)> {

@@ -9,7 +9,7 @@ use simulator::fault::FaultClass;
 use simulator::history::live;
 use simulator::mutant::Mutant;
 use simulator::protocol::settings::Renewal;
-use simulator::scope::{Small, Sort};
+use simulator::scope::{Queueing, Small, Sort};
 use simulator::search::{Found, Limits, Verified, exhaust, find, verify};
 
 /// A scope, and the number of different worlds in it. If a search finds fewer, it misses something.
@@ -80,6 +80,22 @@ fn fences() -> Vec<Case> {
     ]
 }
 
+fn losing(class: FaultClass) -> Small {
+    Small { uses_witness: true, faults: (vec![class], 1), timers: false, ..Small::default() }
+}
+
+/// With a witness.
+#[rustfmt::skip]
+fn losses() -> Vec<Case> {
+    let at_once = |class| Small { answers_at_once: true, ..losing(class) };
+    vec![
+        case("2 clients, 1 node that is flushed, no timers", 41_142, losing(FaultClass::Flushes)),
+        case("2 clients, 1 node that evicts, no timers", 60_268, losing(FaultClass::Eviction)),
+        case("2 clients, 1 node that evicts: fences, no timers, answers at once", 4_287,
+            Small { sort: fenced(&[0, 1], &[]), ..at_once(FaultClass::Eviction) }),
+    ]
+}
+
 fn renewing() -> Small {
     Small { renewal: Renewal::WhileHeld, ..Small::default() }
 }
@@ -95,7 +111,7 @@ fn renewals() -> Vec<Case> {
             renewing()),
         case("2 clients, 1 node: renewals, answers at once, for one ttl", 33_764,
             Small { length: Duration::from_secs(2), ..at_once() }),
-        case("1 client, 3 nodes: renewals, answers at once, for one ttl", 296_829,
+        case("1 client, 3 nodes: renewals, answers at once, for one ttl", 295_325,
             Small { clients: 1, nodes: 3, length: Duration::from_secs(2), ..at_once() }),
         case("1 client, 1 node that restarts empty: renewals", 107_496,
             Small { clients: 1, faults: a_restart(), ..renewing() }),
@@ -118,6 +134,10 @@ fn waiters() -> Vec<Case> {
             Small { clients: 3, attempts: 3, abandons: true, ..no_time() }),
         case("2 clients, 3 nodes: a waiter, no time", 266_049,
             Small { nodes: 3, ..no_time() }),
+        case("2 clients, 1 node: four attempts in the queue", 154_451,
+            Small { attempts: 4, queueing: Queueing::All, ..waiting() }),
+        case("3 clients, 1 node: two waiters in the queue, dropped futures, no time", 9_560,
+            Small { clients: 3, attempts: 3, abandons: true, queueing: Queueing::All, ..no_time() }),
     ]
 }
 
@@ -193,6 +213,12 @@ fn heavy_majority_scopes_never_break_a_guarantee() {
     majorities().iter().for_each(|case| _ = look_at_all(case));
 }
 
+/// Guarantee: Restart protection
+#[test]
+fn scopes_with_lost_keys_never_break_a_guarantee() {
+    losses().iter().for_each(|case| _ = look_at_all(case));
+}
+
 /// Guarantee: Automatic renewal
 #[test]
 fn renewing_scopes_never_break_a_guarantee() {
@@ -261,6 +287,10 @@ fn heavy_search_finds_planted_mistakes() {
         (Mutant::ExtensionShortens, Small { extensions: 1, ..Small::default() }),
         (Mutant::RestartedNodeVotes, Small { faults: a_restart(), ..Small::default() }),
         (Mutant::WaitingNodeCounts, Small { faults: a_restart(), ..Small::default() }),
+        (Mutant::NoLookBehindVote, losing(FaultClass::Flushes)),
+        (Mutant::LookBeforeVote, losing(FaultClass::Eviction)),
+        (Mutant::EvictionsAreIgnored, losing(FaultClass::Eviction)),
+        (Mutant::YoungWitnessVotes, losing(FaultClass::Flushes)),
         (Mutant::HalfIsAMajority, Small { nodes: 2, ..Small::default() }),
         (Mutant::LateExtensionCounts, Small { clients: 1, ..renewing() }),
         (Mutant::SilenceIsANo, Small { clients: 1, breaks: 1, ..renewing() }),

@@ -18,12 +18,13 @@ use simulator::protocol::claim::retry::{AcquireDeadline, RestartWaits};
 use simulator::protocol::event::{Action, Event, FailureReason, Notice, RandomNumbers, Ticket};
 use simulator::protocol::fencing::marker::{SharedConfig, VoteCheck};
 use simulator::protocol::fencing::token::{FencingToken, Proposer};
+use simulator::protocol::reservation::{TicketClock, reservation_for};
 use simulator::protocol::round::RoundId;
 use simulator::protocol::settings::{LockOptions, Renewal, WaitBy};
 use simulator::protocol::time::{Instant, Ttl};
 use simulator::protocol::wire::{
-    Answer, Command, Key, KeyState, LeaseId, NodeAnswer, NodeIndex, NotifyNext, Refusal, Signature, Unknown,
-    Value,
+    Answer, Command, Key, KeyState, LeaseId, NodeAnswer, NodeIndex, NotifyNext, QueueReport, Refusal,
+    Signature, Unknown, Value, Waiter,
 };
 
 #[test]
@@ -69,6 +70,7 @@ fn play(text: &str) -> String {
 struct Stage {
     claim: Claim,
     restart_waits: RestartWaits,
+    ticket_clock: Option<TicketClock>,
     now: Instant,
     nodes: usize,
     /// The commands that each node has not answered.
@@ -80,11 +82,11 @@ struct Stage {
 
 impl Stage {
     /// Reads a line such as `nodes 3, ttl 10s, wait 30s, node_timeout 200ms, hold_at_most 1s, renewal never, jitter 50%`. With
-    /// `try`, the claim does not wait.
+    /// `try`, the claim does not wait. With `queue`, it asks for a reservation.
     fn set(line: &str) -> Stage {
         let (mut options, mut deadline, mut nodes, mut jitter) =
             (LockOptions::default(), AcquireDeadline::Once, 0, u64::MAX / 2);
-        let (mut others_first, mut is_fenced) = (false, false);
+        let (mut others_first, mut is_fenced, mut queues) = (false, false, false);
         for term in line.split(", ") {
             match term.split_once(' ').filter(|_| term != "others first").unwrap_or((term, "")) {
                 ("nodes", count) => nodes = count.parse().expect("a number of nodes"),
@@ -108,6 +110,7 @@ impl Stage {
                 ("polls", pause) => options.wait_by = WaitBy::Polling(length(pause)),
                 ("others first", _) => others_first = true,
                 ("fenced", _) => is_fenced = true,
+                ("queue", _) => queues = true,
                 ("renewal", "never") => options.renewal = Renewal::Never,
                 ("renewal", pause) => options.renewal = Renewal::Every(length(pause)),
                 ("jitter", "0%") => jitter = 0,
@@ -118,6 +121,9 @@ impl Stage {
         let config = Arc::new(options.check(&names).expect("valid settings"));
         let shared_config = SharedConfig::of(&config.nodes, config.quorum, config.max_ttl);
         let mut claim = Claim::new(Key::of_lock("", b"k"), Signature::new("w", None), config, deadline);
+        if queues {
+            claim = claim.queueing(None, Duration::ZERO);
+        }
         if others_first {
             claim = claim.yielding_first(Duration::ZERO);
         }
@@ -129,6 +135,7 @@ impl Stage {
         Stage {
             claim,
             restart_waits: RestartWaits::default(),
+            ticket_clock: None,
             now,
             nodes,
             asked: Vec::new(),
@@ -164,6 +171,7 @@ impl Stage {
         };
         let mut actions = Vec::new();
         for event in events {
+            self.read_ticket_clock(&event);
             let mut draw = || {
                 self.attempts += 1;
                 RandomNumbers { lease_id: LeaseId(self.attempts), jitter: self.jitter }
@@ -172,6 +180,17 @@ impl Stage {
             self.claim.count_restart_waits(&mut self.restart_waits, self.now);
         }
         self.tell(actions)
+    }
+
+    fn read_ticket_clock(&mut self, event: &Event) {
+        if let Event::Answer { node, answer, .. } = event
+            && let Answer::Queued(report) = &answer.reply
+        {
+            let reading = TicketClock { node: *node, time: report.time, received_at: self.now };
+            let clock = reading.or_better(self.ticket_clock);
+            self.ticket_clock = Some(clock);
+            self.claim.use_clock(clock, self.now);
+        }
     }
 
     fn status(&self) -> String {
@@ -198,7 +217,8 @@ impl Stage {
                 matches!(answer, "deleted" | "deleted,others-wait" | "missing" | "foreign")
             }
             Command::JoinWaitList { .. } if answer == "listed" || answer.starts_with("listed,sees:") => true,
-            Command::Inspect { .. } | Command::JoinWaitList { .. } => {
+            Command::Enqueue { .. } if answer.starts_with("queued:") => true,
+            Command::Inspect { .. } | Command::JoinWaitList { .. } | Command::Enqueue { .. } => {
                 answer == "free" || answer.starts_with("sees:")
             }
             Command::LeaveWaitList { .. } => answer == "delisted",
@@ -218,8 +238,8 @@ impl Stage {
                 unreachable!("not a claim's command")
             }
         };
-        let unknown =
-            answer.starts_with("lost") || matches!(answer, "down" | "evicts" | "no-memory" | "wrong-type");
+        let unknown = answer.starts_with("lost")
+            || matches!(answer, "down" | "no-permission" | "no-memory" | "wrong-type");
         let asked = self.asked.iter().position(|(at, _, command)| *at == node && (unknown || fits(command)));
         let place = asked.unwrap_or_else(|| panic!("n{} has no command that fits this answer", node + 1));
         let (_, round, _) = self.asked.remove(place);
@@ -241,21 +261,16 @@ impl Stage {
             busy if busy.starts_with("busy:") => Answer::DeniedWithToken(fence(busy)),
             "down" => Answer::Unknown(Unknown::NotConnected(None)),
             "lost" => Answer::Unknown(Unknown::ConnectionLost),
-            "evicts" => Answer::Unknown(Unknown::Refused(Refusal::Evicts)),
+            "no-permission" => Answer::Unknown(Unknown::Refused(Refusal::NoPermission(None))),
             "no-memory" => Answer::Unknown(Unknown::Refused(Refusal::OutOfMemory)),
             "wrong-type" => Answer::Unknown(Unknown::Refused(Refusal::WrongType)),
+            queued if queued.starts_with("queued:") => Answer::Queued(Box::new(queue_report(queued))),
             sees => {
                 let (is_listed, sees) = match sees.strip_prefix("listed,") {
                     Some(sees) => (true, sees),
                     None => (false, sees),
                 };
-                let (value, expiry) = sees["sees:".len()..].split_once('/').expect("sees:value/expiry");
-                // `#7` is the value of an attempt by any client. Other words are values of other programs.
-                let value = match value.strip_prefix('#').map(|id| id.parse().expect("a number")) {
-                    Some(id) => Value::new(LeaseId(id), &Signature::new("other", None)),
-                    None => Value::from_wire(value.as_bytes()),
-                };
-                let seen = Some(KeyState { value, expires_in: Some(length(expiry)) });
+                let seen = Some(key_state(sees));
                 if is_listed { Answer::OnWaitList(seen) } else { Answer::Seen(seen) }
             }
         };
@@ -332,6 +347,32 @@ impl Stage {
     }
 }
 
+/// Reads `sees:#7/8s`. `#7` is the value of an attempt by any client. `mine` is a reservation for this client, and `reserved` is one
+/// for another waiter. Other words are values of other programs.
+fn key_state(sees: &str) -> KeyState {
+    let (value, expiry) = sees["sees:".len()..].split_once('/').expect("sees:value/expiry");
+    let value = match value.strip_prefix('#').map(|id| id.parse().expect("a number")) {
+        Some(id) => Value::new(LeaseId(id), &Signature::new("other", None)),
+        None if matches!(value, "mine" | "reserved") => reservation_for(&Waiter(value.into())),
+        None => Value::from_wire(value.as_bytes()),
+    };
+    KeyState { value, expires_in: Some(length(expiry)) }
+}
+
+/// Reads `queued:50s,unnotified,sees:#7/8s`: the time of the node, that it cannot notify this client, and its key. The last two
+/// are optional.
+fn queue_report(answer: &str) -> QueueReport {
+    let mut terms = answer["queued:".len()..].split(',');
+    let time = length(terms.next().expect("a time")).as_micros().try_into().expect("a short time");
+    let key = terms.find(|term| term.starts_with("sees:")).map(key_state);
+    QueueReport {
+        key,
+        is_reserved: answer.contains("sees:mine/"),
+        notifies: !answer.contains(",unnotified"),
+        time,
+    }
+}
+
 /// The token in `voted:500` or `busy:500`.
 fn fence(answer: &str) -> FencingToken {
     let (_, number) = answer.split_once(':').expect("a counter");
@@ -353,8 +394,11 @@ fn in_words(command: &Command) -> String {
         let digits = std::str::from_utf8(&value.as_bytes()[..32]).expect("hex digits");
         format!("#{}", u128::from_str_radix(digits, 16).expect("hex digits"))
     };
+    let turn = if command.key().is_in_turn() { " in turn" } else { "" };
     match command {
-        Command::Acquire { value, ttl, .. } => format!("SET {} for {:?}", attempt(value), ttl.as_duration()),
+        Command::Acquire { value, ttl, .. } => {
+            format!("SET {} for {:?}{turn}", attempt(value), ttl.as_duration())
+        }
         Command::Extend { value, ttl, restore_missing, vote_check, .. } => {
             format!(
                 "EXTEND {} for {:?}{}{}",
@@ -365,7 +409,7 @@ fn in_words(command: &Command) -> String {
             )
         }
         Command::Propose { value, ttl, fence, .. } => {
-            format!("SET {} for {:?}, propose {fence}", attempt(value), ttl.as_duration())
+            format!("SET {} for {:?}{turn}, propose {fence}", attempt(value), ttl.as_duration())
         }
         Command::Raise { value, fence, .. } => format!("RAISE to {fence} if {} exists", attempt(value)),
         Command::CheckMarker { .. } | Command::AllowVoting { .. } => unreachable!("not a claim's command"),
@@ -384,6 +428,10 @@ fn in_words(command: &Command) -> String {
         }
         Command::JoinWaitList { waited, .. } if waited.is_zero() => "JOIN WAIT LIST".to_owned(),
         Command::JoinWaitList { waited, .. } => format!("JOIN WAIT LIST, waited {waited:?}"),
+        Command::Enqueue { ticket: Some(ticket), window, .. } => {
+            format!("ENQUEUE, ticket {:?}, window {window:?}", Duration::from_micros(*ticket))
+        }
+        Command::Enqueue { waited, window, .. } => format!("ENQUEUE, waited {waited:?}, window {window:?}"),
         Command::LeaveWaitList { .. } => "LEAVE WAIT LIST".to_owned(),
         Command::Inspect { .. } => "INSPECT".to_owned(),
         Command::Exists { .. } => "EXISTS".to_owned(),

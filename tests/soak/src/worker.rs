@@ -12,7 +12,7 @@ use harness::judge::Moment;
 use harness::load::{self, Ending, Grant, Holder, Kind, Turn, Wait, take_turns};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use redlock_quorum::{LockHandle, Redlock, RunError};
+use redlock_quorum::{LockHandle, Redlock};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
@@ -158,7 +158,7 @@ impl Holder for Worker {
             // Sometimes, the worker holds the lock for longer than the ttl, so that it must be renewed.
             let pause = if self.random.random_range(0..50) == 0 { 1_500 } else { 15 };
             let pause = Duration::from_millis(self.random.random_range(0..pause));
-            if self.increment(&lock, pause).await.is_err() {
+            if !self.increment(&lock, pause).await {
                 break;
             }
         }
@@ -178,16 +178,18 @@ impl Holder for Worker {
 
 impl Worker {
     /// Reads the counter, checks the lock, and writes the next number. After the check, the worker always writes, even if it was
-    /// paused in between.
-    async fn increment(&mut self, lock: &LockHandle, pause: Duration) -> Result<(), RunError> {
+    /// paused in between. Returns `false` if the worker must stop.
+    async fn increment(&mut self, lock: &LockHandle, pause: Duration) -> bool {
         tokio::select! {
-            () = lock.lost() => return Err(RunError::Lost),
+            () = lock.lost() => return false,
             () = sleep(pause) => {}
         }
-        let Ok(read) = block_in_place(|| self.store.counter()) else { return Ok(()) };
+        let Ok(read) = block_in_place(|| self.store.counter()) else { return true };
         self.look(lock);
         let checked = Moment::now();
-        lock.ensure_valid_for(ROOM).map_err(|_| RunError::Lost)?;
+        if lock.ensure_valid_for(ROOM).is_err() {
+            return false;
+        }
         sleep(Duration::from_millis(self.random.random_range(0..30))).await;
         self.writes += 1;
         let done = block_in_place(|| self.store.write(&self.name, self.writes, read, checked));
@@ -195,7 +197,7 @@ impl Worker {
             Ok(true) => self.log.line(Line::Wrote { number: self.writes, done: Moment::now() }),
             Ok(false) | Err(_) => self.log.line(Line::Busy),
         }
-        Ok(())
+        true
     }
 
     /// Logs which nodes granted the last acquire or renewal, as far as the worker knows.
@@ -208,7 +210,7 @@ impl Worker {
     fn look(&mut self, lock: &LockHandle) {
         const NEWS: Duration = Duration::from_millis(1);
         let until = Moment::now().after(lock.remaining());
-        if lock.is_valid() && until.since(self.valid_until) > NEWS {
+        if !lock.remaining().is_zero() && until.since(self.valid_until) > NEWS {
             self.valid_until = until;
             self.log.line(Line::Valid { until });
         }

@@ -66,7 +66,7 @@ fn work(database: &Path) -> Result<(), Box<dyn Error>> {
         match accounts.run(|_lock| transfer(&mut db, source, target, cents)) {
             Ok(transferred) => transferred?,
             // The database has accepted the whole transfer, or nothing of it.
-            Err(RunError::Lost) => {}
+            Err(RunError::Lost(_)) => {}
             Err(error) => return Err(error.into()),
         }
     }

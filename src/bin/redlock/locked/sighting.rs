@@ -57,7 +57,7 @@ impl Sighting {
     }
 
     /// Inspects a lock of a job. Must be polled before the job, which could otherwise see its own lock. A job
-    /// that does not wait decides at its first answer, so one inspection is enough.
+    /// that does not wait is skipped at the holder's first renewal, so one inspection is enough.
     pub(crate) async fn look(&self, redlock: &Redlock, lock: &str) {
         self.record(redlock.mutex(lock).inspect().await.ok().as_ref().and_then(held_for));
     }

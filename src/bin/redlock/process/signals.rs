@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::select_all;
 use redlock_quorum::Redlock;
 use rustix::process::Signal;
@@ -12,6 +13,13 @@ use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 pub(crate) const FORWARDED: [Signal; 6] =
     [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
+/// After one of these, a program may not have finished its work, even if it exits with 0.
+pub(crate) const INTERRUPTING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
+
+/// Tells a watchdog to kill its program at once. An outer watchdog has no other way to reach it. Programs
+/// have no reason to send this signal to their group.
+pub(crate) const KILL_PROGRAM: Signal = Signal::VTALARM;
+
 /// Receives the [`FORWARDED`] signals, and `CHILD` if the state of a child process has changed. These signals
 /// no longer end this process.
 pub(crate) struct Signals(Vec<(Signal, Stream)>);
@@ -19,9 +27,25 @@ pub(crate) struct Signals(Vec<(Signal, Stream)>);
 impl Signals {
     /// Signals that are ignored, for example under `nohup`, stay ignored. The program inherits this.
     pub(crate) fn new() -> Self {
+        Signals::handling(&FORWARDED, &[Signal::CHILD])
+    }
+
+    /// The signals of its group, also those of Ctrl-Z, are meant for the program.
+    pub(crate) fn of_watchdog() -> Self {
+        let of_group = [&FORWARDED[..], &[Signal::TSTP, Signal::TTIN, Signal::TTOU]].concat();
+        Signals::handling(&of_group, &[Signal::CHILD, KILL_PROGRAM])
+    }
+
+    fn handling(unless_ignored: &[Signal], always: &[Signal]) -> Self {
         let ignored = ignored();
-        let handled = FORWARDED.into_iter().filter(|kind| ignored & (1 << (kind.as_raw() - 1)) == 0);
-        Signals(handled.chain([Signal::CHILD]).map(|kind| (kind, handle(kind))).collect())
+        let handled = unless_ignored.iter().filter(|kind| ignored & (1 << (kind.as_raw() - 1)) == 0);
+        Signals(handled.chain(always).map(|&kind| (kind, handle(kind))).collect())
+    }
+
+    /// Returns the signals that this process has got before the call.
+    pub(crate) async fn pending(&mut self) -> Vec<Signal> {
+        poll_system().await;
+        std::iter::from_fn(|| self.next().now_or_never()).collect()
     }
 
     pub(crate) async fn next(&mut self) -> Signal {
@@ -30,8 +54,13 @@ impl Signals {
     }
 }
 
+/// Returns once tokio has asked the system for signals and input, which it does before it fires a timer.
+pub(crate) async fn poll_system() {
+    tokio::time::sleep(Duration::from_millis(1)).await;
+}
+
 /// After this, the signal has no other effect on this process, even if the stream is dropped.
-pub(crate) fn handle(kind: Signal) -> Stream {
+fn handle(kind: Signal) -> Stream {
     signal(SignalKind::from_raw(kind.as_raw())).expect("a signal that can be handled")
 }
 

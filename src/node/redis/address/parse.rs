@@ -1,5 +1,5 @@
-//! Turns each [`NodeConfig`] into a [`Target`]. Everything is checked before the first connection. No error
-//! may show a password, so most errors hide a part of the address.
+//! Turns each [`NodeConfig`] into a [`Target`]. Everything is checked before the first connection. Any part
+//! of a refused address can be a password, so an error gives only its scheme, its place and the kind of mistake.
 
 use std::sync::Arc;
 
@@ -14,14 +14,23 @@ use crate::config::address::{
 };
 use crate::config::login::{LoginSource, check_length};
 use crate::config::node::{NodeConfig, PasswordFiles, check_connect_timeout};
+use crate::config::shown::shown_address;
 use crate::node::redis::progress::Progress;
 #[cfg(feature = "tls-no-provider")]
 use crate::node::redis::transport::tls::Tls;
 use crate::protocol::text::{NodePlace, SettingsError};
 use crate::protocol::wire::HashTag;
 
+/// Each lock costs a command on every node, and nobody needs more than a few. A longer list is a mistake, such
+/// as that of all machines.
+const MAX_NODES: usize = 64;
+
 /// Creates the error for an address from what it must be.
 type Refusal<'a> = &'a dyn Fn(&str) -> SettingsError;
+
+fn refused_address(config: &NodeConfig, bound: &str) -> SettingsError {
+    SettingsError::new("nodes", shown_address(&config.address), format_args!("{bound}"))
+}
 
 const TLS_IS_DISABLED: &str = "without TLS, because the feature `tls` is not enabled. If the program has \
     aws-lc, `tls` can make its other TLS clients panic: enable `tls-no-provider` instead, and call \
@@ -33,11 +42,15 @@ fn is_in_name(byte: u8) -> bool {
 }
 
 impl Target {
-    /// Parses all nodes of a client. Fails if there is none, if one is invalid, or if two have the same
-    /// address.
+    /// Parses all nodes of a client. Fails if there are none or too many, if one is invalid, or if two have
+    /// the same address.
     pub(crate) fn all(configs: &[NodeConfig]) -> Result<Vec<Target>, SettingsError> {
         if configs.is_empty() {
             return Err(SettingsError::new("nodes", "", format_args!("at least 1 node")));
+        }
+        if configs.len() > MAX_NODES {
+            let count = format!("{} addresses", configs.len());
+            return Err(SettingsError::new("nodes", count, format_args!("at most {MAX_NODES} addresses")));
         }
         let mut targets: Vec<Target> = Vec::with_capacity(configs.len());
         let mut votes = Vec::new();
@@ -53,8 +66,8 @@ impl Target {
                 target.name = format!("{}#{}", target.name, targets.len() + 1);
             }
             if targets.iter().any(|other| other.is_same(&target)) {
-                let bound = format_args!("listed only once: each server has one vote");
-                return Err(SettingsError::new("nodes", target.name, bound).in_node(place));
+                let bound = "listed only once: each server has one vote";
+                return Err(refused_address(&configs[place.index], bound).in_node(place));
             }
             targets.push(target);
         }
@@ -65,24 +78,23 @@ impl Target {
     }
 
     fn parse(config: &NodeConfig) -> Result<Target, SettingsError> {
-        if let Some(error) = &config.unsupported {
+        if let Some(error) = &config.refusal {
             return Err(error.clone());
         }
-        let shown = config.shown_address();
-        let refused = |bound: &str| SettingsError::new("nodes", shown.as_str(), format_args!("{bound}"));
+        let refused = |bound: &str| refused_address(config, bound);
         if let Some(url) = DirectoryUrl::parse(config.address.trim()).map_err(refused)? {
             if config.appendfsync_always || url.query.contains("appendfsync_always") {
                 return Err(refused("without appendfsync_always: a promoted replica may have lost writes"));
             }
-            return match url.kind {
+            let target = match url.kind {
                 DirectoryKind::Sentinel => Target::parse_sentinels(config, url, &refused),
                 DirectoryKind::Cluster => Target::parse_cluster(config, url, &refused),
             };
+            // Each host is parsed as an address of its own, with another scheme than the user has written.
+            return target
+                .map_err(|error| if error.field() == "nodes" { refused(error.bound()) } else { error });
         }
-        const FORMS: &str = "host, host:port, redis://host:port/db, rediss://host:port/db, redis+cluster://host1,host2, redis+sentinel://host1,host2/MASTER_NAME or redis+unix:///path";
-        const PASSWORD: &str =
-            " (in a password, write @ as %40 and a comma as %2C, or use NodeConfig::password)";
-        let forms = format!("{FORMS}{}", if shown.contains("***") { PASSWORD } else { "" });
+        const FORMS: &str = "host, host:port, redis://host:port/db, rediss://host:port/db, redis+cluster://host1,host2, redis+sentinel://host1,host2/MASTER_NAME or redis+unix:///path (in a password, write @ as %40 and a comma as %2C, or use NodeConfig::password)";
         if config.address.trim_start_matches(['[', ' ']).starts_with(['"', '\'']) {
             return Err(refused(LIST));
         }
@@ -92,7 +104,7 @@ impl Target {
         if config.address.contains(',') {
             let bound = "one address for each node: in an array, each address needs its own item. If the comma \
                          is a part of a password, write it as %2C";
-            return Err(SettingsError::new("nodes", "***", format_args!("{bound}")));
+            return Err(refused(bound));
         }
         if is_list(config.address.trim()) {
             return Err(refused(LIST));
@@ -114,7 +126,7 @@ impl Target {
             return Err(refused(bound));
         }
         // The error of the `redis` crate may contain the address, and so a password.
-        let info = url.as_str().into_connection_info().map_err(|_| malformed(&forms))?;
+        let info = url.as_str().into_connection_info().map_err(|_| malformed(FORMS))?;
         let name = match info.addr() {
             // A `?` in the password has cut the URL. The host is then a part of the password, and would be
             // shown as the node's name.
@@ -127,20 +139,16 @@ impl Target {
             {
                 return Err(refused("a host name or an IP address; a port follows its host: host:6379"));
             }
-            // The host may be a part of a password.
-            ConnectionAddr::Tcp(host, _) if !host.is_empty() && !is_host(host) => {
-                return Err(SettingsError::new("nodes", "***", format_args!("{FORMS}{PASSWORD}")));
-            }
-            ConnectionAddr::Tcp(host, port) if !host.is_empty() && *port > 0 => format!("{host}:{port}"),
+            ConnectionAddr::Tcp(host, port) if is_host(host) && *port > 0 => format!("{host}:{port}"),
             ConnectionAddr::Unix(path) => path.display().to_string(),
-            _ => return Err(refused(&forms)),
+            _ => return Err(refused(FORMS)),
         };
         if let Some(timeout) = config.connect_timeout {
-            check_connect_timeout(timeout, format_args!(" for {shown}"))?;
+            check_connect_timeout(timeout)?;
         }
         let is_socket = matches!(info.addr(), ConnectionAddr::Unix(_));
         let mut login = info.redis_settings().clone();
-        check_options(&url, is_socket, login.db()).map_err(|bound| refused(&bound))?;
+        check_options(&url, is_socket).map_err(|bound| refused(&bound))?;
         let has_password = config.password.is_some() || login.password().is_some_and(|text| !text.is_empty());
         let client_file = config.client_files.server.clone().filter(|_| !has_password);
         let source =
@@ -164,7 +172,9 @@ impl Target {
         }
         #[cfg(feature = "tls-no-provider")]
         let tls = match info.addr() {
-            ConnectionAddr::Tcp(host, _) if secure => Some(Tls::read(host, &shown, &config.certificates)?),
+            ConnectionAddr::Tcp(host, _) if secure => {
+                Some(Tls::read(host, &name, &config.certificates, &refused)?)
+            }
             _ if config.certificates.is_empty() => None,
             _ => return Err(refused("a rediss:// address, because it has certificates")),
         };

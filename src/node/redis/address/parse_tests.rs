@@ -95,30 +95,22 @@ fn sentinel_and_master_have_separate_logins() {
 
 #[test]
 fn invalid_sentinel_address_names_the_wrong_part() {
-    for (address, shown, bound) in [
-        ("redis+sentinel://a,b", "redis+sentinel://a,b", "redis+sentinel://host1,host2/MASTER_NAME: "),
-        ("redis+sentinel:///m", "redis+sentinel:///m", "redis+sentinel://host1,host2/MASTER_NAME: "),
-        (
-            "redis+sentinel://:secret@a/m:m",
-            "redis+sentinel://:***@a/m:m",
-            "redis+sentinel://host1,host2/MASTER_NAME: ",
-        ),
-        ("redis+sentinel://:secret@a,b:x/m", "redis://b:***", "host, host:port, "),
-        ("redis+sentinel://:secret@a/m/x", "redis://:***@a/x", "host, host:port, "),
-        ("redis+sentinel://:se/cret@a/m/x", "redis+sentinel://:***@a/m/x", "without / before the @: "),
-        ("redis+sentinel://:se?cret@a/m", "redis+sentinel://***", "without @ after ? or #: "),
-        ("redis+sentinel://:se#cret@a/m", "redis+sentinel://:***@a/m", "without @ after ? or #: "),
-        ("redis+sentinel://:se,cret@a/m", "***", "one address for each node: "),
-        ("redis+sentinel://app:sec,ret/m", "redis://app:***", "host, host:port, "),
-        ("redis+sentinel://a/m?pass=secret", "redis+sentinel://a/m?pass=***", "without options, except "),
-        (
-            "redis+sentinel://a/m?appendfsync_always=true",
-            "redis+sentinel://a/m?appendfsync_always=true",
-            "without appendfsync_always: ",
-        ),
+    for (address, bound) in [
+        ("redis+sentinel://a,b", "redis+sentinel://host1,host2/MASTER_NAME: "),
+        ("redis+sentinel:///m", "redis+sentinel://host1,host2/MASTER_NAME: "),
+        ("redis+sentinel://:secret@a/m:m", "redis+sentinel://host1,host2/MASTER_NAME: "),
+        ("redis+sentinel://:secret@a,b:x/m", "host, host:port, "),
+        ("redis+sentinel://:secret@a/m/x", "host, host:port, "),
+        ("redis+sentinel://:se/cret@a/m/x", "without / before the @: "),
+        ("redis+sentinel://:se?cret@a/m", "without @ after ? or #: "),
+        ("redis+sentinel://:se#cret@a/m", "without @ after ? or #: "),
+        ("redis+sentinel://:se,cret@a/m", "one address for each node: "),
+        ("redis+sentinel://app:sec,ret/m", "host, host:port, "),
+        ("redis+sentinel://a/m?pass=secret", "without options, except "),
+        ("redis+sentinel://a/m?appendfsync_always=true", "without appendfsync_always: "),
     ] {
         let message = read(address).err().unwrap_or_default();
-        let expected = format!("nodes is {shown:?}, but must be {bound}");
+        let expected = format!("nodes is \"redis+sentinel://***\", but must be {bound}");
         assert!(message.starts_with(&expected), "{address}: {message}");
     }
 }
@@ -151,31 +143,19 @@ fn cluster_address_is_read() {
 
 #[test]
 fn invalid_cluster_address_names_the_wrong_part() {
-    for (address, shown, bound) in [
-        ("redis+cluster://", "redis+cluster://", "redis+cluster://host1,host2: "),
-        ("redis+cluster://a/x:y", "redis+cluster://a/x:y", "redis+cluster://host1,host2: "),
-        ("redis+cluster://:secret@a/2", "redis+cluster://:***@a/2", "without a database: "),
-        ("redis+cluster://a?votes=5", "redis+cluster://a?votes=5", "without options, except votes=1 or "),
-        (
-            "redis+cluster://a/x?votes=3",
-            "redis+cluster://a/x?votes=3",
-            "without /TAG, because it has votes=3",
-        ),
-        (
-            "redis+cluster://a?pass=secret",
-            "redis+cluster://a?pass=***",
-            "without options, except votes=1 or ",
-        ),
-        ("redis+cluster://:se?cret@a", "redis+cluster://***", "without @ after ? or #: "),
-        (
-            "redis+cluster://a?appendfsync_always=true",
-            "redis+cluster://a?appendfsync_always=true",
-            "without appendfsync_always: ",
-        ),
-        ("redis+cluster://25000", "redis://25000", "a host name or an IP address; "),
+    for (address, bound) in [
+        ("redis+cluster:///x", "redis+cluster://host1,host2: "),
+        ("redis+cluster://a/x:y", "redis+cluster://host1,host2: "),
+        ("redis+cluster://:secret@a/2", "without a database: "),
+        ("redis+cluster://a?votes=5", "without options, except votes=1 or "),
+        ("redis+cluster://a/x?votes=3", "without /TAG, because it has votes=3"),
+        ("redis+cluster://a?pass=secret", "without options, except votes=1 or "),
+        ("redis+cluster://:se?cret@a", "without @ after ? or #: "),
+        ("redis+cluster://a?appendfsync_always=true", "without appendfsync_always: "),
+        ("redis+cluster://25000", "a host name or an IP address; "),
     ] {
         let message = read(address).err().unwrap_or_default();
-        let expected = format!("nodes is {shown:?}, but must be {bound}");
+        let expected = format!("nodes is \"redis+cluster://***\", but must be {bound}");
         assert!(message.starts_with(&expected), "{address}: {message}");
     }
     let with_database = NodeConfig::new("redis+cluster://a").database(2);
@@ -206,11 +186,14 @@ fn trusted_disk_can_be_set_in_code_or_address() {
     let config = NodeConfig::new("10.0.0.1?appendfsync_always=false").appendfsync_always();
     assert!(Target::parse(&config).expect("readable").appendfsync_always());
     for (address, expected) in [
-        ("10.0.0.1?appendfsync_always=yes", "appendfsync_always is \"yes\", but must be true or false"),
-        ("redis://10.0.0.1/2?appendfsync_always=", "appendfsync_always is \"\", but must be true or false"),
+        ("10.0.0.1?appendfsync_always=yes", "appendfsync_always is \"***\", but must be true or false"),
+        (
+            "redis://10.0.0.1/2?appendfsync_always=",
+            "appendfsync_always is \"***\", but must be true or false",
+        ),
         (
             "redis+unix:///a?db=1&appendfsync_always=TRUE",
-            "appendfsync_always is \"TRUE\", but must be true or false",
+            "appendfsync_always is \"***\", but must be true or false",
         ),
         (
             "10.0.0.1?appendfsync_always=true&appendfsync_always=true",
@@ -221,15 +204,14 @@ fn trusted_disk_can_be_set_in_code_or_address() {
     }
 }
 
-/// Redis libraries for other languages read `?db=2`. An old version of this one used database 0.
+/// Redis libraries for other languages read `?db=2`. Ignoring it would select database 0.
 #[test]
 fn option_without_effect_is_refused() {
     for (address, bound) in [
-        ("redis://a?db=2", "write /0 to keep today's database, or /2 in all clients together"),
-        ("a:1/1?db=2", "write /1 to keep today's database, or /2 in all clients together"),
-        ("redis://a/2?db=2", "write /2 to keep today's database, or /2 in all"),
-        ("redis://a?database=x", "write /0 to keep today's database, or /NUMBER in all"),
-        ("unix:///a.sock?database=2", "write ?db=0 to keep today's database, or ?db=2 in all"),
+        ("redis://a?db=2", "remove it to keep today's database, or write /NUMBER in all clients together"),
+        ("redis://a/2?db=2", "without db=, which has no effect"),
+        ("redis://a?database=x", "without database=, which has no effect"),
+        ("unix:///a.sock?database=2", "or write ?db=NUMBER in all"),
         ("unix:///a.sock?db=1&db=2", "without options, except db, user, pass and appendfsync_always"),
         ("unix:///a.sock?username=app", "without options, except db, user, pass and appendfsync_always"),
         ("redis+unix://app@localhost/a.sock", "without @: the login follows the path"),
@@ -240,7 +222,7 @@ fn option_without_effect_is_refused() {
         ("redis://a?protocol=resp2", "without options, except appendfsync_always: "),
         ("redis://a?timeout=5s&appendfsync_always=true", "without options, except appendfsync_always: "),
         #[cfg(feature = "tls")]
-        ("rediss://a?db=2", "write /0 to keep"),
+        ("rediss://a?db=2", "or write /NUMBER"),
         ("redis+sentinel://a/m?db=2", "without options, except sentinel"),
         ("redis+sentinel://a/m#x", "redis+sentinel://host1,host2/MASTER_NAME"),
         ("redis+sentinel://a/m/2#x", "without #: "),
@@ -320,10 +302,7 @@ fn number_is_refused_as_a_host() {
         assert!(read(host).is_ok(), "{host}");
     }
     let list = Target::all(&Nodes::from("127.0.0.1, 25000").0).err().expect("a port without a host");
-    assert!(
-        list.to_string().starts_with("node 2 of 2: nodes is \"25000\", but must be a host name"),
-        "{list}"
-    );
+    assert!(list.to_string().starts_with("node 2 of 2: nodes is \"***\", but must be a host name"), "{list}");
 }
 
 #[test]
@@ -371,42 +350,27 @@ fn list_in_an_array_is_explained_before_the_password() {
 }
 
 #[test]
-fn invalid_address_is_reported_without_its_password() {
+fn refused_address_shows_only_its_scheme() {
     for (address, shown) in [
-        ("", "\"\""),
-        ("redis://", "\"redis://\""),
-        ("http://10.0.0.1", "\"http://10.0.0.1\""),
-        ("https://127.0.0.1:80/a", "\"https://127.0.0.1:80/a\""),
-        ("redis-sentinel://host/mymaster", "\"redis-sentinel://host/mymaster\""),
-        ("host:1;host:2", "\"host:1;host:2\""),
-        ("10.0.0.1 [::1]:1", "\"10.0.0.1 [::1]:1\""),
-        ("app:secret;host:2", "\"***\""),
-        ("http://app:secret", "\"***\""),
-        ("http://app:secret@a", "\"***\""),
-        ("fe80::abcd", "\"fe80::abcd\""),
-        ("10.0.0.1:99999", "\"10.0.0.1:99999\""),
-        ("redis://app:secret@:x", "\"redis://app:***@:***\""),
-        ("redis://secret@10.0.0.1:x", "\"redis://:***@10.0.0.1:***\""),
-        ("app:secret@10.0.0.1:x", "\"***\""),
-        ("redis://a:secret@b@10.0.0.1:x", "\"redis://a:***@10.0.0.1:***\""),
-        ("redis://:secret", "\"redis://:***\""),
-        ("redis://app:secret", "\"redis://app:***\""),
-        ("app:secret", "\"app:***\""),
-        ("app:secret/more", "\"***\""),
-        ("http+unix:///p?user=app&pass=secret", "\"***\""),
-        ("redis://se$cret", "\"***\""),
-        ("se..cret", "\"***\""),
-        ("app://secret:1x@a", "\"***\""),
-        ("redis://app:se?cret=1@a:x", "\"redis://***\""),
-        ("secret?@a", "\"***\""),
-        ("secret#@a", "\"***\""),
-        ("redis://app:1?secret@a", "\"redis://***\""),
-        ("app:sec://ret@a:x", "\"***\""),
-        ("redis://10.0.0.1/x?pass=secret&db=x", "\"redis://10.0.0.1/x?pass=***&db=***\""),
-        ("redis://10.0.0.1/x?pass=se&cret=1&db=2", "\"redis://10.0.0.1/x?pass=***&***&db=2\""),
+        ("", ""),
+        ("redis://", "redis://"),
+        ("http://secret", "***"),
+        ("10.0.0.1;secret", "***"),
+        ("10.0.0.1 secret", "***"),
+        ("app:secret", "***"),
+        ("redis:/:secret@a", "***"),
+        (" REDIS://secret:a:6379", "REDIS://***"),
+        ("redis://a:6379/secret", "redis://***"),
+        ("redis://secret/secret@a", "redis://***"),
+        ("redis://se$cret", "redis://***"),
+        ("redis://a/4711?db=4711", "redis://***"),
+        ("redis+unix://secret/a.sock?x=1", "redis+unix://***"),
+        ("redis+sentinel://secret:a:1/m", "redis+sentinel://***"),
+        ("redis+cluster://secret:a:1", "redis+cluster://***"),
     ] {
-        let message = read(address).err().unwrap_or_default();
-        assert!(message.starts_with(&format!("nodes is {shown}, but must be ")), "{address}: {message}");
+        let said = what_is_said_of(address).expect_err(address);
+        assert!(said.contains(&format!("nodes is \"{shown}\", but must be ")), "{address}: {said}");
+        assert!(!said.contains("cret") && !said.contains("4711"), "{address}: {said}");
     }
 }
 
@@ -416,7 +380,7 @@ fn tls_address_without_the_feature_is_refused() {
     for scheme in ["rediss", "valkeys", "REDISS"] {
         let message = read(&format!("{scheme}://app:secret@10.0.0.1")).err().unwrap_or_default();
         let expected = format!(
-            "nodes is \"{scheme}://app:***@10.0.0.1\", but must be without TLS, because the feature `tls` is not enabled"
+            "nodes is \"{scheme}://***\", but must be without TLS, because the feature `tls` is not enabled"
         );
         assert!(message.starts_with(&expected) && message.contains("install_default()"), "{message}");
     }
@@ -436,14 +400,14 @@ fn tls_is_used_only_on_request_and_never_weakened() {
     for (address, expected) in [
         (
             "rediss://:secret@a/#insecure",
-            "nodes is \"rediss://:***@a/#insecure\", but must be without a fragment: certificates are always checked",
+            "nodes is \"rediss://***\", but must be without a fragment: certificates are always checked",
         ),
-        ("a:1", "nodes is \"a:1\", but must be a rediss:// address, because it has certificates"),
+        ("a:1", "nodes is \"***\", but must be a rediss:// address, because it has certificates"),
         (
             "redis+unix:///a.sock?pass=secret",
-            "nodes is \"redis+unix:///a.sock?pass=***\", but must be a rediss:// address, because it has certificates",
+            "nodes is \"redis+unix://***\", but must be a rediss:// address, because it has certificates",
         ),
-        ("rediss://-a:1", "nodes is \"rediss://-a:1\", but must be a valid host name or IP address"),
+        ("rediss://-a:1", "nodes is \"rediss://***\", but must be a valid host name or IP address"),
     ] {
         assert_eq!(secure(NodeConfig::new(address)), Err(expected.to_owned()));
     }
@@ -491,7 +455,7 @@ fn invalid_pem_is_refused_and_not_shown() {
         let error = Target::parse(&config).err().expect("refused");
         assert_eq!(error.field(), field);
         assert!(error.bound().starts_with(bound), "{error}");
-        assert!(error.value().contains(" bytes for rediss://:***@a"), "{error}");
+        assert!(error.value().contains(" bytes for a:6379"), "{error}");
         for shown in [format!("{config:?}"), format!("{error} {error:?}")] {
             assert!(!shown.contains("secret") && !shown.contains("c2VjcmV0"), "{shown}");
         }
@@ -519,7 +483,7 @@ fn connect_timeout_out_of_range_is_refused() {
     for (timeout, value) in [(Duration::ZERO, "0ns"), (hour + Duration::from_secs(1), "3601s")] {
         let error = Target::parse(&node(timeout)).err().expect("refused");
         assert_eq!((error.field(), error.value()), ("connect_timeout", value));
-        assert_eq!(error.bound(), "above zero and at most 3600s for redis://:***@a");
+        assert_eq!(error.bound(), "above zero and at most 3600s");
     }
 }
 
@@ -529,7 +493,7 @@ fn node_named_twice_is_refused() {
     let message = Target::all(&twice).err().map(|error| error.to_string());
     assert_eq!(
         message.as_deref(),
-        Some("node 3 of 3: nodes is \"A:1\", but must be listed only once: each server has one vote")
+        Some("node 3 of 3: nodes is \"redis://***\", but must be listed only once: each server has one vote")
     );
     let none = Target::all(&[]).err().map(|error| error.to_string());
     assert_eq!(none.as_deref(), Some("nodes is \"\", but must be at least 1 node"));
@@ -638,40 +602,19 @@ fn password_is_never_shown() {
     });
 }
 
+/// No rule about the place of a password is involved, so any text can stand for one.
 #[test]
-fn password_beside_a_port_from_kubernetes_is_hidden() {
-    for address in [
-        "redis://redis:tcp://10.0.0.1:6379:SECRET",
-        "redis://redis:tcp://10.0.0.1:6379/SECRET",
-        "redis://redis:tcp://10.0.0.1:6379?password=SECRET",
-        "redis://redis:tcp://SECRET:6379",
-        "redis://app:SECRET@redis:tcp://10.0.0.1:6379",
-        "redis://app:SECRET%40redis:tcp://10.0.0.1:6379",
-    ] {
-        let said = what_is_said_of(address).expect_err(address);
-        assert!(!said.contains("SECRET"), "{said}");
-    }
-}
-
-#[test]
-fn mistake_without_a_password_is_quoted_in_full() {
-    for address in [
-        "redis://a:1 redis://b:2",
-        "redis://a:1;b:2",
-        "[a:1 b:2]",
-        "redis://a:1:1",
-        "redis://${HOST:-localhost}:1",
-        "redis://[::1%lo]:1",
-        "redis://fe80::a",
-        "redis://fe80::a:26379",
-        "redis-a -p 6379",
-        "redis://redis:tcp://10.0.0.1:6379",
-        "redis://10.0.0.1:tcp://10.0.0.1:6379/2",
-        "redis://redis:tcp://[fd00::1]:6379",
-    ] {
-        let error = read(address).err().expect(address);
-        assert!(error.contains(&format!("\"{address}\"")) && !error.contains("password"), "{error}");
-    }
+fn refused_address_shows_none_of_its_parts() {
+    #[rustfmt::skip]
+    const PIECES: [&str; 20] = [
+        "redis://", "rediss://", "unix://", "redis+sentinel://", "redis+cluster://", ":", "@", "/", "?", "#", ",",
+        " ", ";", "&", "db=", "appendfsync_always=", SECRET, SECRET, "4711", "4711",
+    ];
+    random::check(4096, &vec(select(PIECES.to_vec()), 1..8).prop_map(|pieces| pieces.concat()), |address| {
+        let said = what_is_said_of(&*address).err().unwrap_or_default().to_uppercase();
+        prop_assert!(!said.contains(SECRET) && !said.contains("4711"), "{}", said);
+        Ok(())
+    });
 }
 
 #[test]

@@ -53,6 +53,10 @@ impl ListedSentinels {
         self.0.insert(address.to_owned(), state);
     }
 
+    pub(crate) fn contains(&self, address: &str) -> bool {
+        self.0.contains_key(address)
+    }
+
     /// Returns whether each address has answered or failed.
     pub(crate) fn are_heard(&self) -> bool {
         !self.0.values().any(|state| matches!(state, State::Unheard))

@@ -8,6 +8,7 @@ use redis::{ConnectionAddr, ConnectionInfo};
 
 use super::lookup::{Address, ClusterPart, Lookup};
 use crate::config::login::{Login, LoginError, LoginSource};
+use crate::config::shown::HIDDEN;
 use crate::node::redis::progress::Progress;
 #[cfg(feature = "tls-no-provider")]
 use crate::node::redis::transport::tls::Tls;
@@ -183,12 +184,13 @@ impl Target {
     }
 
     /// Prepares text from this server for errors and logs. The password is replaced, because a server can
-    /// repeat it anywhere.
+    /// repeat it anywhere. Never pass our own words: the gap in a known sentence would reveal a password such
+    /// as `redis`.
     pub(crate) fn printable(&self, text: &str) -> String {
-        match self.info.redis_settings().password() {
-            None | Some("") => printable(text),
-            Some(password) => printable(&text.replace(password, "***")),
-        }
+        let pinned = self.login.as_ref().and_then(LoginSource::pinned_password);
+        let passwords = [self.info.redis_settings().password(), pinned].into_iter().flatten();
+        let hide = |text: String, password| text.replace(password, HIDDEN);
+        printable(&passwords.filter(|password| !password.is_empty()).fold(text.to_owned(), hide))
     }
 
     pub(crate) fn hides_password_file(&self) -> bool {

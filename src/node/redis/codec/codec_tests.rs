@@ -116,15 +116,15 @@ fn release_names_the_wait_list_only_if_it_is_needed() {
         (&release(NotifyNext::ReportOnly), open, format!("2 redlock:k redlock#wait:k {value} c peek")),
         (
             &release(NotifyNext::Yes),
-            WaitListAccess::NotifyOthers,
-            format!("2 redlock:k redlock#wait:k {value} "),
+            WaitListAccess::NotifyOthers("c"),
+            format!("2 redlock:k redlock#wait:k {value} c"),
         ),
         (&release(NotifyNext::Yes), WaitListAccess::Forbidden, format!("1 redlock:k {value}")),
         (&lingering(NotifyNext::Yes), open, format!("2 redlock:k redlock#wait:k {value} c  7")),
         (&lingering(NotifyNext::ReportOnly), open, format!("2 redlock:k redlock#wait:k {value} c peek 7")),
         (&lingering(NotifyNext::No), open, format!("1 redlock:k {value} c  7")),
         (enlist, open, "2 redlock:k redlock#wait:k c 7000 3000".to_owned()),
-        (enlist, WaitListAccess::NotifyOthers, "1 redlock:k".to_owned()),
+        (enlist, WaitListAccess::NotifyOthers("c"), "1 redlock:k".to_owned()),
         (enlist, WaitListAccess::Forbidden, "1 redlock:k".to_owned()),
         (&leave, open, "2 redlock:k redlock#wait:k  c leave".to_owned()),
         (&leave, WaitListAccess::Forbidden, "1 redlock:k".to_owned()),
@@ -177,7 +177,7 @@ fn refusal_inside_a_script_has_its_own_reason() {
     }
 }
 
-/// An earlier version of this library changes the fingerprint, but not the names.
+/// A stored marker can have a new fingerprint beside the former names.
 #[test]
 fn outdated_names_of_other_nodes_are_not_shown() {
     let names = ["a:1".into(), "b:1".into()];
@@ -240,7 +240,7 @@ fn batch_names_all_keys_before_the_arguments() {
     let open = WaitListAccess::NotifiedOn("c");
     for (command, lists, expected) in [
         (release(NotifyNext::Yes), open, format!("{waits} c {values}")),
-        (release(NotifyNext::Yes), WaitListAccess::NotifyOthers, format!("{waits}  {values}")),
+        (release(NotifyNext::Yes), WaitListAccess::NotifyOthers("c"), format!("{waits} c {values}")),
         (commands()[1].clone(), open, format!("2 redlock:a redlock:b 1000 1 {values}")),
         (extend_fenced, open, format!("3 redlock:a redlock:b redlock#node 1000 0 {values} {marker}")),
         (

@@ -9,7 +9,7 @@ use crate::protocol::fencing::marker::{Nonce, VoteCheck};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{
-    Answer, Command, KeyState, MarkerReport, NodeAnswer, Proclamation, Unknown, Value,
+    Answer, Command, KeyState, MarkerReport, NodeAnswer, Proclamation, QueueReport, Unknown, Value,
 };
 
 pub(super) const UNEXPECTED_REPLY: Answer = Answer::Unknown(Unknown::UnexpectedReply);
@@ -169,18 +169,11 @@ fn decode_plain(command: &Command, reply: Wire) -> Answer {
         (Command::LeaveWaitList { .. }, reply) => {
             sighting(&reply).map_or(UNEXPECTED_REPLY, |_| Answer::LeftWaitList)
         }
-        // The reply of join_wait_list.lua. The next arm handles inspect.lua, which is called instead if the
-        // wait list cannot be used.
-        (Command::JoinWaitList { .. }, Wire::Array(parts)) if matches!(parts[..], [Wire::Int(0 | 1), ..]) => {
-            let is_listed = parts[0] == Wire::Int(1);
-            let seen = match parts.len() {
-                1 => Some(None),
-                _ => sighting(&Wire::Array(parts[1..].to_vec())),
-            };
-            let answer = if is_listed { Answer::OnWaitList } else { Answer::Seen };
-            seen.map_or(UNEXPECTED_REPLY, answer)
+        (Command::JoinWaitList { .. } | Command::Enqueue { .. }, reply) => {
+            let joined = if let Command::Enqueue { .. } = command { queued(&reply) } else { listed(&reply) };
+            // inspect.lua is called instead if the wait list cannot be used.
+            joined.or_else(|| sighting(&reply).map(Answer::Seen)).unwrap_or(UNEXPECTED_REPLY)
         }
-        (Command::JoinWaitList { .. }, reply) => sighting(&reply).map_or(UNEXPECTED_REPLY, Answer::Seen),
         (Command::Proclaim { .. }, Wire::Int(1)) => Answer::Proclaimed,
         (
             Command::Extend { .. }
@@ -202,6 +195,29 @@ fn decode_plain(command: &Command, reply: Wire) -> Answer {
         (Command::Remove { .. }, reply) => sighting(&reply).map_or(UNEXPECTED_REPLY, Answer::Removed),
         _ => UNEXPECTED_REPLY,
     }
+}
+
+/// Parses the reply of `join_wait_list.lua`.
+fn listed(reply: &Wire) -> Option<Answer> {
+    let Wire::Array(parts) = reply else { return None };
+    let (Wire::Int(is_listed @ (0 | 1)), key) = parts.split_first()? else { return None };
+    let seen = if key.is_empty() { None } else { sighting(&Wire::Array(key.to_vec()))? };
+    Some(if *is_listed == 1 { Answer::OnWaitList(seen) } else { Answer::Seen(seen) })
+}
+
+/// Parses the reply of `enqueue.lua`.
+fn queued(reply: &Wire) -> Option<Answer> {
+    let Wire::Array(parts) = reply else { return None };
+    let [Wire::Int(time), Wire::Int(is_reserved @ (0 | 1)), Wire::Int(notifies @ (0 | 1)), joined] =
+        &parts[..]
+    else {
+        return None;
+    };
+    let (time, is_reserved, notifies) = (u64::try_from(*time).ok()?, *is_reserved == 1, *notifies == 1);
+    Some(match listed(joined)? {
+        Answer::OnWaitList(key) => Answer::Queued(Box::new(QueueReport { key, is_reserved, notifies, time })),
+        unlisted => unlisted,
+    })
 }
 
 /// Parses a value and its remaining time, or `Nil`. Returns `None` if the reply is neither.

@@ -1,15 +1,21 @@
 //! Encodes the commands of the protocol for a server, alone or in batches.
 
 use crate::node::redis::scripts::{
-    EXISTS_BATCH, EXTEND, EXTEND_FENCED, INSPECT, JOIN_BATCH, JOIN_WAIT_LIST, LEAVE_BATCH, MARKER, PROCLAIM,
-    PROPOSE, RAISE, READERS, RELEASE, RELEASE_BATCH, REMOVE, Script, ScriptCall,
+    ACQUIRE_IN_TURN, ENQUEUE, EXISTS_BATCH, EXTEND, EXTEND_FENCED, INSPECT, JOIN_BATCH, JOIN_WAIT_LIST,
+    LEAVE_BATCH, MARKER, PROCLAIM, PROPOSE, PROPOSE_IN_TURN, RAISE, READERS, RELEASE, RELEASE_BATCH, REMOVE,
+    Script, ScriptCall,
 };
 use crate::node::redis::transport::connection::Writer;
+use crate::protocol::claim::retry::LONGEST_SLEEP_UNNOTIFIED;
 use crate::protocol::fencing::marker::{Nonce, SharedConfig, VoteCheck};
 use crate::protocol::fencing::token::{FURTHEST_AHEAD, FURTHEST_RAISED};
+use crate::protocol::reservation::window_steps;
 use crate::protocol::store::{COUNTER_TTL, WAIT_LIST_TTL};
 use crate::protocol::time::Ttl;
 use crate::protocol::wire::{Command, Intent, Key, NotifyNext, Value};
+
+/// A flag of `enqueue.lua`.
+const CANNOT_BE_NOTIFIED: u64 = 64;
 
 /// The key and the arguments that `fenced.lua` needs in addition, to check whether the server can vote. Plain
 /// locks need none.
@@ -58,18 +64,18 @@ impl MarkerArguments<'_> {
 pub(crate) enum WaitListAccess<'a> {
     /// Nothing: the user has no ACL permission for them.
     Forbidden,
-    /// It can notify other clients, but cannot be notified itself.
-    NotifyOthers,
+    /// It can notify other clients, but cannot be notified itself. Its channel is only its name in a queue.
+    NotifyOthers(&'a str),
     /// It can notify other clients, and is notified on this channel.
     NotifiedOn(&'a str),
 }
 
 impl<'a> WaitListAccess<'a> {
-    /// Returns the channel on which this client is notified, or an empty string.
+    /// Returns the name of this client in the lists, or an empty string.
     fn channel(self) -> &'a str {
         match self {
-            WaitListAccess::NotifiedOn(channel) => channel,
-            WaitListAccess::NotifyOthers | WaitListAccess::Forbidden => "",
+            WaitListAccess::NotifiedOn(channel) | WaitListAccess::NotifyOthers(channel) => channel,
+            WaitListAccess::Forbidden => "",
         }
     }
 }
@@ -112,6 +118,12 @@ pub(crate) fn encode(
         Command::Release { key, value, .. } if key.is_shared() => {
             let has_list = lists != WaitListAccess::Forbidden;
             call_readers_script(key, None, has_list, call, ("release", value, Ttl::ZERO), out);
+        }
+        Command::Acquire { key, value, ttl } if key.is_in_turn() && !channel.is_empty() => {
+            ACQUIRE_IN_TURN.call_on_list(key, call, 3, out);
+            out.part(value.as_bytes());
+            out.number(ttl.as_millis());
+            out.part(channel.as_bytes());
         }
         Command::Acquire { key, value, ttl } => {
             out.write_raw(b"*6\r\n$3\r\nSET\r\n");
@@ -173,7 +185,19 @@ pub(crate) fn encode(
                 out.number(linger.as_millis());
             }
         }
-        Command::JoinWaitList { key, .. } if !channel.is_empty() => {
+        Command::Enqueue { key, ticket, window, .. } if !channel.is_empty() => {
+            ENQUEUE.call_on_list(key, call, 5, out);
+            wait_list_arguments(command, channel, out);
+            match ticket {
+                Some(ticket) => out.number(*ticket),
+                None => out.part(b""),
+            }
+            out.number(match lists {
+                WaitListAccess::NotifiedOn(_) => window_steps(*window),
+                _ => window_steps(*window + LONGEST_SLEEP_UNNOTIFIED) + CANNOT_BE_NOTIFIED,
+            });
+        }
+        Command::JoinWaitList { key, .. } if matches!(lists, WaitListAccess::NotifiedOn(_)) => {
             JOIN_WAIT_LIST.call_on_list(key, call, 3, out);
             wait_list_arguments(command, channel, out);
         }
@@ -187,7 +211,10 @@ pub(crate) fn encode(
             out.part(b"PTTL");
             out.part(key.as_bytes());
         }
-        Command::Inspect { key } | Command::JoinWaitList { key, .. } | Command::LeaveWaitList { key } => {
+        Command::Inspect { key }
+        | Command::JoinWaitList { key, .. }
+        | Command::Enqueue { key, .. }
+        | Command::LeaveWaitList { key } => {
             INSPECT.call_on(key, call, 0, out);
         }
         Command::Proclaim { key, value, said, ttl } => {
@@ -209,7 +236,7 @@ pub(crate) fn encode(
 
 /// Writes the three arguments of the script that joins or leaves a wait list.
 fn wait_list_arguments(command: &Command, channel: &str, out: &mut Writer<'_>) {
-    if let Command::JoinWaitList { waited, .. } = command {
+    if let Command::JoinWaitList { waited, .. } | Command::Enqueue { waited, .. } = command {
         out.part(channel.as_bytes());
         out.number(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX));
         out.number(WAIT_LIST_TTL.as_millis() as u64);
@@ -227,6 +254,7 @@ pub(crate) enum BatchKind {
     Extend {
         ttl: Ttl,
         restore_missing: bool,
+        is_forced: bool,
         vote_check: VoteCheck,
     },
     Propose {
@@ -249,9 +277,10 @@ impl BatchKind {
         match command {
             _ if command.key().is_shared() => None,
             Command::Release { linger: Ttl::ZERO, notify: NotifyNext::Yes, .. } => Some(BatchKind::Release),
-            Command::Extend { ttl, restore_missing, vote_check, .. } => Some(BatchKind::Extend {
+            Command::Extend { key, ttl, restore_missing, vote_check, .. } => Some(BatchKind::Extend {
                 ttl: *ttl,
                 restore_missing: *restore_missing,
+                is_forced: key.is_forced(),
                 vote_check: *vote_check,
             }),
             Command::Propose { ttl, shared_config, .. } => {
@@ -291,20 +320,26 @@ pub(crate) fn encode_batch<'a>(
             out.part(lists.channel().as_bytes());
             values.for_each(|value| out.part(value.as_bytes()));
         }
-        BatchKind::Extend { ttl, restore_missing, .. } => {
+        BatchKind::Extend { ttl, restore_missing, is_forced, .. } => {
             let script = marker_check.choose(&EXTEND, &EXTEND_FENCED);
             script.call(call, length + more_keys, 2 + length + more_arguments, out);
             keys.for_each(|key| out.part(key.as_bytes()));
             marker_check.key(first.key(), out);
             out.number(ttl.as_millis());
-            out.number(u64::from(restore_missing));
+            out.number(if is_forced { 2 } else { u64::from(restore_missing) });
             values.for_each(|value| out.part(value.as_bytes()));
             marker_check.arguments(ttl, out);
         }
         BatchKind::Propose { ttl, .. } => {
-            PROPOSE.call(call, 2 * length + more_keys, 3 + 2 * length + more_arguments, out);
+            // Such a proposal is never in a batch.
+            let is_in_turn = first.key().is_in_turn() && lists != WaitListAccess::Forbidden;
+            let (script, turn) = if is_in_turn { (&PROPOSE_IN_TURN, 1) } else { (&PROPOSE, 0) };
+            script.call(call, 2 * length + turn + more_keys, 3 + 2 * length + turn + more_arguments, out);
             keys.clone().for_each(|key| out.part(key.as_bytes()));
             keys.for_each(|key| out.parts(&key.fence_counter()));
+            if is_in_turn {
+                out.parts(&first.key().wait_list());
+            }
             marker_check.key(first.key(), out);
             out.number(ttl.as_millis());
             out.number(COUNTER_TTL.as_millis() as u64);
@@ -314,6 +349,9 @@ pub(crate) fn encode_batch<'a>(
                 if let Command::Propose { fence, .. } = command {
                     out.number(fence.as_u64());
                 }
+            }
+            if is_in_turn {
+                out.part(lists.channel().as_bytes());
             }
             marker_check.arguments(ttl, out);
         }

@@ -69,20 +69,24 @@ macro_rules! framed {
 
 /// A script for fenced locks: `fenced.lua` runs it, and checks whether the server can vote.
 macro_rules! fenced {
-    ($file:literal) => {
-        framed!("KEYS, ARGV, marker", [include_str!($file)], "settings.lua", "fenced.lua")
+    ($($file:literal),+) => {
+        framed!("KEYS, ARGV, marker", [$(include_str!($file)),+], "settings.lua", "fenced.lua")
     };
 }
 
 pub(super) static EXTEND: Script = script!(include_str!("extend.lua"));
-pub(super) static RELEASE: Script = script!(include_str!("release.lua"));
+pub(super) static RELEASE: Script = script!(include_str!("pass_on.lua"), include_str!("release.lua"));
 pub(super) static JOIN_WAIT_LIST: Script = script!(include_str!("join_wait_list.lua"));
+pub(super) static ENQUEUE: Script =
+    framed!("KEYS, ARGV", [include_str!("join_wait_list.lua")], "enqueue.lua");
+pub(super) static ACQUIRE_IN_TURN: Script =
+    script!(include_str!("pass_on.lua"), include_str!("take_turn.lua"), include_str!("acquire.lua"));
 pub(super) static RELEASE_BATCH: Script =
-    framed!("KEYS, ARGV", [include_str!("release.lua")], "release_batch.lua");
+    framed!("KEYS, ARGV", [include_str!("pass_on.lua"), include_str!("release.lua")], "release_batch.lua");
 pub(super) static JOIN_BATCH: Script =
     framed!("KEYS, ARGV", [include_str!("join_wait_list.lua")], "wait_list_batch.lua");
 pub(super) static LEAVE_BATCH: Script =
-    framed!("KEYS, ARGV", [include_str!("release.lua")], "wait_list_batch.lua");
+    framed!("KEYS, ARGV", [include_str!("pass_on.lua"), include_str!("release.lua")], "wait_list_batch.lua");
 pub(super) static EXISTS_BATCH: Script = script!(include_str!("exists.lua"));
 pub(super) static READERS: Script = script!(include_str!("readers.lua"));
 pub(super) static INSPECT: Script = script!(include_str!("inspect.lua"));
@@ -90,17 +94,20 @@ pub(super) static PROCLAIM: Script = script!(include_str!("proclaim.lua"));
 pub(super) static REMOVE: Script = script!(include_str!("remove.lua"));
 pub(super) static MARKER: Script = script!(include_str!("settings.lua"), include_str!("marker.lua"));
 pub(super) static PROPOSE: Script = fenced!("propose.lua");
+pub(super) static PROPOSE_IN_TURN: Script = fenced!("pass_on.lua", "take_turn.lua", "propose.lua");
 pub(super) static RAISE: Script = fenced!("raise.lua");
 pub(super) static EXTEND_FENCED: Script = fenced!("extend.lua");
 /// Not in [`SCRIPTS`], because few servers need it.
 pub(super) static MASTER_SINCE: Script = script!(include_str!("master_since.lua"));
 
 /// The scripts that are loaded into each new server process.
-pub(super) static SCRIPTS: [&Script; 15] = [
+pub(super) static SCRIPTS: [&Script; 18] = [
     &EXTEND,
     &RELEASE,
     &RELEASE_BATCH,
     &JOIN_WAIT_LIST,
+    &ENQUEUE,
+    &ACQUIRE_IN_TURN,
     &JOIN_BATCH,
     &LEAVE_BATCH,
     &EXISTS_BATCH,
@@ -109,6 +116,7 @@ pub(super) static SCRIPTS: [&Script; 15] = [
     &REMOVE,
     &MARKER,
     &PROPOSE,
+    &PROPOSE_IN_TURN,
     &RAISE,
     &EXTEND_FENCED,
     &READERS,

@@ -197,7 +197,7 @@ async fn overruled_client_is_refused_also_after_a_restart() {
 
     new.admit("0").await;
     assert_eq!(old.after_restart().vote().await, CANNOT_VOTE);
-    // An earlier version leaves this field when it admits the server.
+    // The stored marker of a voting server can still have this field.
     server.type_in::<()>("HSET marker had_other_settings 1").await;
     assert_eq!(new.after_failover().vote().await, CANNOT_VOTE);
 }

@@ -19,6 +19,10 @@
 //! `down-after-milliseconds` has passed. Sentinels that have split into groups report too small a size, so
 //! all [listed](crate::node::redis::address::sentinels) ones count, even if they are silent.
 //!
+//! **A foreign Sentinel** can get a listed address. It names its own peers, and they are a majority for their
+//! master. So a client only chooses a master that half of the listed Sentinels name, and leaves it if half of
+//! them name another. Listed Sentinels that fall silent later cost no lock: that makes no master foreign.
+//!
 //! **Redis Cluster:** enough is `(N - 1) / 2` of the `N - 1` other masters. A replica needs the votes of more
 //! than half of all masters, so at least one of them has voted, and learns the result within milliseconds.
 //! The master itself does not count: it may be cut off together with the client. A cluster with one master
@@ -35,6 +39,7 @@ use std::time::Duration;
 use tokio::time::{timeout, timeout_at};
 
 use super::directory::{CONFIRMED_FOR, Group, SETTLED};
+use super::successor::allow_for_former_master;
 use super::votes::{self, Disagreement};
 use crate::node::facts::SentinelFacts;
 use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
@@ -47,6 +52,7 @@ use crate::node::redis::timeouts::Timeouts;
 use crate::node::redis::transport::handshake::link_to;
 use crate::node::redis::transport::link::Link;
 use crate::node::redis::transport::questions::HandshakeError;
+use crate::node::redis::witness::first_look;
 use crate::protocol::restart_check::Promotion;
 use crate::protocol::time::Instant;
 use crate::system::clock::{Clock, SystemClock, strict_timeout_at};
@@ -127,7 +133,7 @@ pub(crate) async fn establish(context: &NodeContext) -> Result<Established, Hand
     let timeouts = context.timeouts.within(context.timeouts.max_attempt());
     let node = &context.wait_for_login(context.target.for_attempt(timeouts.hard_limit())).await?;
     let Some(directory) = node.directory() else {
-        let mut link = link_to(node, timeouts, notifications).await?;
+        let mut link = link_to(node, timeouts, context).await?;
         if link.info.mode.as_deref() == Some("cluster") {
             let address = node.as_cluster();
             let unfit = Some(format!(
@@ -137,6 +143,11 @@ pub(crate) async fn establish(context: &NodeContext) -> Result<Established, Hand
             return Ok(Established { link, master: None, unfit });
         }
         link.promotion = link.ask_for_promotion(notifications, timeouts).await?;
+        let has_restart_protection = context.all.voters.borrow().witness(context.index).is_on();
+        if has_restart_protection {
+            allow_for_former_master(&mut link);
+        }
+        first_look::complete(&mut link, context, timeouts).await?;
         link.confirm_route(timeouts).await?;
         return Ok(Established { link, master: None, unfit: None });
     };
@@ -166,7 +177,7 @@ async fn link_to_master(
     let failed_at_server = |error: HandshakeError| error.map_reason(at_server);
     let has_other_masters = !master.is_only_one();
     let linked = async {
-        let mut link = link_to(&server, timeouts, notifications).await.map_err(failed_at_server)?;
+        let mut link = link_to(&server, timeouts, context).await.map_err(failed_at_server)?;
         if link.info.other_role().is_some() {
             return Err(HandshakeError::Because(at_server("is no longer the master")));
         }
@@ -184,6 +195,7 @@ async fn link_to_master(
                 settled_promotion(part, &mut link, notifications, timeouts).await.map_err(failed_at_server)?
             }
         };
+        first_look::complete(&mut link, context, timeouts).await.map_err(failed_at_server)?;
         Ok((link, None))
     };
     let (link, unfit) = tokio::select! {

@@ -1,4 +1,4 @@
-//! Finds the master of a node, with Sentinels or in a Redis Cluster.
+//! Finds the master of a node, with Sentinels or in a Redis Cluster, and notices when it is replaced.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -6,8 +6,10 @@
 //! | `directory/` | asks Sentinels or the members of a cluster which server is the master |
 //! | `votes.rs` | makes all clients of a cluster use the same number of votes |
 //! | `discovery.rs` | connects to the master, and notices when it is replaced |
+//! | `successor.rs` | notices a failover behind a fixed address |
 
 pub(super) mod cluster;
 mod directory;
 pub(super) mod discovery;
+pub(super) mod successor;
 mod votes;

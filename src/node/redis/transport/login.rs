@@ -5,9 +5,11 @@ use redis::{Pipeline, ServerError, Value as Wire};
 use super::connection::Connection;
 use super::dial::{Route, open};
 use super::questions::{HandshakeError, receive};
+use crate::node::facts::ServerInfo;
 use crate::node::redis::address::target::Target;
 use crate::node::redis::codec::errors::is_unknown_command;
 use crate::node::redis::context::NodeContext;
+use crate::node::redis::info;
 use crate::node::redis::progress::Step;
 use crate::node::redis::timeouts::Timeouts;
 
@@ -37,13 +39,23 @@ pub(crate) async fn connect_to(target: &Target, timeouts: Timeouts) -> Result<Co
 /// `CLIENT PAUSE WRITE` answers the login, but holds back scripts. A forbidden command is refused at once, so
 /// this sends both forms.
 pub(crate) async fn probe(node: &NodeContext, server: &Target) -> bool {
-    let timeouts = node.timeouts;
-    let login = node.wait_for_login(server.with_current_login(timeouts.hard_limit()));
-    let Ok(target) = login.await else { return false };
     let mut scripts = Pipeline::new();
     scripts.cmd("EVAL").arg("").arg(0);
     scripts.cmd("EVALSHA").arg(redis::Script::new("").get_hash()).arg(0);
-    negotiate(&target, timeouts, |_| scripts.clone()).await.is_ok()
+    ask_once(node, server, &scripts).await.is_some()
+}
+
+/// Returns the replication state of the server that a new connection reaches.
+pub(crate) async fn info_on_new_connection(node: &NodeContext, server: &Target) -> Option<ServerInfo> {
+    let replies = ask_once(node, server, Pipeline::new().cmd("INFO").arg("replication")).await?;
+    Some(info::parse(replies.first()?, &Wire::Nil, &Wire::Nil, server))
+}
+
+/// Sends the questions on a new connection, and closes it.
+async fn ask_once(node: &NodeContext, server: &Target, questions: &Pipeline) -> Option<Vec<Wire>> {
+    let timeouts = node.timeouts;
+    let target = node.wait_for_login(server.with_current_login(timeouts.hard_limit())).await.ok()?;
+    Some(negotiate(&target, timeouts, |_| questions.clone()).await.ok()?.replies)
 }
 
 /// A connection after the login.

@@ -1,6 +1,7 @@
 //! Asks a server and waits for its replies, on a connection that carries no locks yet.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::num::ParseIntError;
 
 use redis::{Pipeline, PushKind, Value as Wire};
 
@@ -10,7 +11,8 @@ use crate::node::redis::messages::channel_of_array;
 use crate::node::redis::progress::Step;
 use crate::node::redis::timeouts::{TimedOut, Timeouts};
 
-/// Why an attempt to connect failed. The strings are for users, and never contain a password.
+/// Why an attempt to connect failed. The strings are for users, and never contain a password: pass text
+/// from a server through `Target::printable` where it enters one.
 #[derive(Debug)]
 pub(crate) enum HandshakeError {
     /// The server does not know `HELLO`, or lacks a part of RESP3.
@@ -56,8 +58,15 @@ impl From<LoginError> for HandshakeError {
     }
 }
 
-impl<E: std::error::Error> From<E> for HandshakeError {
-    fn from(error: E) -> Self {
+// Not for every error: those of the crate `redis` quote the reply, which can repeat the password.
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        HandshakeError::Because(error.to_string())
+    }
+}
+
+impl From<ParseIntError> for HandshakeError {
+    fn from(error: ParseIntError) -> Self {
         HandshakeError::Because(error.to_string())
     }
 }

@@ -1,5 +1,5 @@
 //! What has happened to a job, and which results that allows. The reasons for a second run are those of
-//! docs/guarantees.md. Adding one is no fix.
+//! docs/jobs.md#jobs-that-run-twice. Adding one is no fix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -155,7 +155,7 @@ impl History {
             Ok(Once::Skipped(Skipped::Running)) => {
                 ("running", !has_started && !call.waits && self.has_rival(call))
             }
-            Err(RunError::Lost) => {
+            Err(RunError::Lost(_)) => {
                 ("lost", has_fault && (has_started || self.settings.at_most_once && self.had_record(call)))
             }
             Err(RunError::Acquire(AcquireError::RunUnknown { .. })) => {

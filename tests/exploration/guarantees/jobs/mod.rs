@@ -38,13 +38,16 @@ fn results_of_frequent_calls_beside_forget_are_true() {
         }
     }
     let mut seen = BTreeSet::new();
-    for seed in seeds(12) {
+    for seed in seeds(32) {
         let remember = (seed / 4 % 2 == 1).then_some(secs(if seed % 3 == 0 { 5 } else { 600 }));
-        seen.extend(play(seed, remember, faults, async |caller| {
+        // Only a run that outlasts a long fault loses its lock.
+        let has_long_runs = seed / 8 % 2 == 1;
+        seen.extend(play(seed, remember, faults, async move |caller| {
             let job = caller.job().slot("v1");
             let calls = async {
                 while caller.process.elapsed() < END {
                     let work = caller.up_to(if caller.one_in(16) { secs(12) } else { ms(200) });
+                    let work = if has_long_runs && caller.one_in(2) { SHORT } else { work };
                     let job = job.clone().acquire_timeout(secs(1) + caller.up_to(secs(20)));
                     caller.call(job, caller.one_in(3), work).await;
                     sleep(caller.up_to(ms(500))).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use redlock_quorum::Guard;
 
-use crate::judge::{Hold, Mode, Moment};
+use crate::judge::{Hold, Moment};
 
 #[derive(Default)]
 pub struct Record {
@@ -20,8 +20,6 @@ pub struct Record {
     pub errors: Vec<(String, String)>,
     /// The holder and the lock of each turn that was granted and has ended.
     pub ended: BTreeSet<(String, String)>,
-    /// The number of overlaps that [`excuse_current_guards`](Self::excuse_current_guards) has allowed.
-    pub excused: usize,
     guards: Vec<Watched>,
 }
 
@@ -30,18 +28,13 @@ struct Watched {
     /// The index of its hold.
     hold: usize,
     is_valid: Box<dyn Fn() -> bool + Send>,
-    is_excused: bool,
 }
 
 impl Record {
     /// Adds a hold that begins now. Returns its index.
     pub fn begin(&mut self, hold: Hold, is_valid: impl Fn() -> bool + Send + 'static) -> usize {
         self.look(hold.from);
-        let limit = if let Mode::Permit(limit) = hold.mode { limit } else { 1 };
-        let others = self.guards.iter().filter(|guard| self.holds[guard.hold].lock == hold.lock);
-        let binding = others.clone().filter(|guard| !guard.is_excused).count();
-        self.excused += usize::from(others.count() >= limit && binding < limit);
-        self.guards.push(Watched { hold: self.holds.len(), is_valid: Box::new(is_valid), is_excused: false });
+        self.guards.push(Watched { hold: self.holds.len(), is_valid: Box::new(is_valid) });
         self.holds.push(hold);
         self.holds.len() - 1
     }
@@ -49,7 +42,7 @@ impl Record {
     /// Extends the hold of each valid guard. The clock was read first, so the guard was also valid at that time.
     pub(super) fn look(&mut self, now: Moment) {
         self.guards.retain(|guard| (guard.is_valid)());
-        for guard in self.guards.iter().filter(|guard| !guard.is_excused) {
+        for guard in &self.guards {
             self.holds[guard.hold].was_valid_at(now);
         }
     }
@@ -57,12 +50,6 @@ impl Record {
     /// The holds whose guards are valid.
     pub fn current(&self) -> impl Iterator<Item = &Hold> {
         self.guards.iter().filter(|guard| (guard.is_valid)()).map(|guard| &self.holds[guard.hold])
-    }
-
-    /// Lets later guards overlap those that exist now, for a documented exception. Their tokens still count: a store must reject
-    /// each former holder, even if its guard is valid.
-    pub fn excuse_current_guards(&mut self) {
-        self.guards.iter_mut().for_each(|guard| guard.is_excused = true);
     }
 }
 

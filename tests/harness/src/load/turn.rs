@@ -76,9 +76,10 @@ pub enum Handle {
 }
 
 impl Handle {
+    /// Includes the margin of a lock, in which no other holder may start.
     pub fn is_valid(&self) -> bool {
         match self {
-            Handle::Lock(lock) => lock.is_valid(),
+            Handle::Lock(lock) => !lock.remaining().is_zero(),
             Handle::Leader(leader) => leader.is_leader(),
         }
     }
@@ -147,7 +148,7 @@ impl Turn {
             Fenced(FencedGuard),
             Leader(Leadership),
         }
-        // The builders of released versions share no trait.
+        // Plain and fenced locks share no trait.
         macro_rules! acquire {
             ($mutex:expr) => {
                 match self.wait {
@@ -167,22 +168,15 @@ impl Turn {
                 Held::Plain(client.mutex_all([format!("{name}/a"), format!("{name}/b")]).acquire().await?)
             }
             Kind::Election => Held::Leader(client.election(name).campaign().await?),
-            #[cfg(feature = "semaphore")]
             Kind::Semaphore(permits) => Held::Plain(client.semaphore(name, permits).acquire().await?),
-            #[cfg(feature = "no_overlap")]
             Kind::Job => {
                 let job = client.once(name).slot(rand::random::<u64>().to_string()).no_overlap().wait();
                 let _outcome = job.run(|lock| work(Handle::Lock(lock), None)).await?;
                 return Ok(Ok(()));
             }
-            #[cfg(feature = "rwlock")]
             Kind::Read => Held::Plain(acquire!(client.rwlock(name).read())),
-            #[cfg(feature = "rwlock")]
             Kind::Write => Held::Plain(acquire!(client.rwlock(name).write())),
-            #[cfg(feature = "rwlock")]
             Kind::FencedWrite => Held::Fenced(acquire!(client.rwlock(name).fenced_write())),
-            #[cfg(not(feature = "rwlock"))]
-            kind => panic!("this version has no {kind:?}"),
         };
         let (handle, token) = match &held {
             Held::Plain(guard) => (Handle::Lock(guard.handle()), None),

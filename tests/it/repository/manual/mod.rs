@@ -45,17 +45,18 @@ fn blocks<'a>(page: &'a str, opening: &'a str) -> Vec<&'a str> {
 fn tested_programs_are_the_displayed_code() {
     let readme = include_str!("readme.rs").replace("test_server()", "\"redis://127.0.0.1\"");
     assert_eq!(blocks(&read("README.md"), "```rust,no_run\n"), [readme]);
-    // tests/healthy_use.rs runs this one.
-    assert_eq!(blocks(&read("README.md"), "```rust\n"), [include_str!("readme_election.rs")]);
+    // tests/healthy_use.rs runs this one, which the front page of the rustdoc displays.
+    let front_page = read("src/lib.rs").replace("//! ", "");
+    assert!(front_page.contains(&include_str!("readme_election.rs").replace("redlock_quorum::", "")));
     let tutorial = read("docs/tutorial.md");
     let code: Vec<_> = blocks(&tutorial, "```rust").into_iter().map(str::trim_start).collect();
-    assert_eq!(code.join("\n"), include_str!("tutorial.rs"));
+    assert_eq!(code.join("\n"), [include_str!("tutorial.rs"), include_str!("service.rs")].join("\n"));
 }
 
 #[test]
 fn displayed_story_is_the_tested_one() {
     let story = read("tests/simulator/tests/stories/05_majority_after_the_validity_is_too_late.txt");
-    assert!(story.ends_with(blocks(&read("docs/architecture.md"), "```text\n")[0]));
+    assert!(story.ends_with(blocks(&read("docs/internals.md"), "```text\n")[0]));
 }
 
 mod readme {
@@ -99,22 +100,6 @@ mod tutorial {
         main().inspect_err(|error| println!("Error: {error:?}")).expect("no error");
     }
 
-    /// The program after the change in the last section.
-    mod strict {
-        #[tokio::test]
-        #[ignore = "a child process of other tests"]
-        async fn helper_main() {
-            let redlock = super::connect().await.expect("a client");
-            super::export(&redlock).await.expect("no error");
-        }
-    }
-
-    #[tokio::test]
-    async fn strict_program_on_a_new_server_gets_the_lock() {
-        let cluster = Cluster::start(1).await;
-        Program::start("tutorial::strict", &cluster.addresses()[0]).prints("writing page 1").await;
-    }
-
     #[tokio::test(start_paused = true)]
     async fn two_exports_run_one_after_the_other() {
         let (nodes, start) = (redlock_quorum::testing::MemoryNodes::new(1), tokio::time::Instant::now());
@@ -148,5 +133,44 @@ mod tutorial {
         program.prints("writing page 15").await;
         program.succeeds().await;
         cluster.assert_nothing_left().await;
+    }
+}
+
+mod service {
+    use super::{Cluster, Program};
+
+    include!("service.rs");
+
+    #[test]
+    #[ignore = "a child process of other tests"]
+    fn helper_main() {
+        main().expect("no error");
+    }
+
+    #[tokio::test]
+    async fn replica_at_sigterm_exits_and_the_other_leads() {
+        let cluster = Cluster::start(1).await;
+        let mut first = Program::start("service", &cluster.addresses()[0]);
+        first.prints("reporting minute").await;
+        first.prints("leading in term").await;
+        let mut second = Program::start("service", &cluster.addresses()[0]);
+        first.process.terminate();
+        first.succeeds().await;
+        second.prints("leading in term").await;
+        second.process.terminate();
+        second.succeeds().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn follower_at_shutdown_ends_without_an_error() {
+        let nodes = redlock_quorum::testing::MemoryNodes::new(1);
+        let _leader = nodes.redlock().election("dispatcher").campaign().await.expect("no other candidate");
+        let follower = nodes.redlock();
+        let stop = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            follower.shutdown(Duration::from_secs(5)).await;
+            Ok(())
+        };
+        tokio::try_join!(lead(&follower), report_each_minute(&follower), stop).expect("no error");
     }
 }

@@ -27,10 +27,5 @@ async fn export_stops_when_redis_is_down() {
         nodes.stop(0);
     };
     let (result, ()) = tokio::join!(export(&redlock), outage);
-    assert!(matches!(result, Err(RunError::Lost)));
-}
-
-async fn connect() -> Result<Redlock, Box<dyn std::error::Error>> {
-    let strict = redlock_quorum::RestartProtection::Strict;
-    Ok(RedlockBuilder::from_env()?.restart_protection(strict).connect().await?)
+    assert!(matches!(result, Err(RunError::Lost(_))));
 }

@@ -14,6 +14,7 @@ async fn import<F: Future>(
         () = guard.lost() => drop(cancel),
         done = &mut work => return Ok(done),
     }
-    work.await;
-    Err(RunError::Lost)
+    let done = work.await;
+    guard.ensure_held()?; // returns the loss
+    Ok(done)
 }

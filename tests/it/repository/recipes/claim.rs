@@ -4,8 +4,9 @@ async fn start_export(
     redlock: &Redlock,
     export: impl Future<Output = ()> + Send + 'static,
 ) -> Result<&'static str, AcquireError> {
-    let Some(guard) = redlock.mutex("export").try_acquire().await? else {
-        return Ok("already running");
+    let guard = match redlock.mutex("export").try_acquire().await {
+        Err(error) if error.is_held() => return Ok("already running"),
+        result => result?,
     };
     tokio::spawn(async move { guard.run_until_lost(export).await });
     Ok("started")

@@ -137,7 +137,7 @@ mod tick {
 }
 
 mod replace {
-    use harness::{Server, promptly};
+    use harness::{Server, promptly, until};
     use redlock_quorum::Redlock;
     use tokio::time::{Instant, timeout};
 
@@ -152,6 +152,12 @@ mod replace {
     /// Stops the old leader this long after the new replica has started. Returns how long nobody leads.
     async fn gap(overlap_in_seconds: u64) -> Duration {
         let server = Server::start().await;
+        // The old replicas have used this server for longer than `max_ttl`.
+        let uptime = async || server.info("server", "uptime_in_seconds").await.parse().expect("seconds");
+        until("an old server", async || {
+            Duration::from_secs(uptime().await) > OLD_TTL + Duration::from_secs(1)
+        })
+        .await;
         assert!(old_replica_wins(&server).await);
         let election =
             election(Redlock::builder().nodes(server.address()), OLD_TTL).await.expect("reachable");

@@ -2,8 +2,7 @@ use std::time::Duration;
 
 use redlock_quorum::{Mutex, Redlock};
 
-/// The work is stopped after 29 s, and the lock ends after 30 s.
+/// Async work is cancelled after 30 s, and the lock ends about 1 s later.
 fn report_lock(redlock: &Redlock) -> Mutex {
-    let mutex = redlock.mutex("report").hold_at_most(Duration::from_secs(30));
-    mutex.margin(Duration::from_secs(1))
+    redlock.mutex("report").hold_at_most(Duration::from_secs(30))
 }

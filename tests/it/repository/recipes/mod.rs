@@ -12,6 +12,7 @@ mod rate_limit;
 fn tested_recipes_are_the_displayed_code() {
     let page = crate::repository::tidy::read("docs/recipes.md");
     for code in [
+        include_str!("schedule.rs"),
         include_str!("hourly.rs"),
         include_str!("nested.rs"),
         include_str!("mark.rs"),
@@ -35,6 +36,44 @@ fn tested_recipes_are_the_displayed_code() {
         assert!(page.contains(code), "the page does not display this code:\n{code}");
     }
     assert!(crate::repository::tidy::read("docs/coming-from.md").contains(include_str!("replace.rs")));
+}
+
+mod scheduled_job {
+    use std::future::pending;
+    use std::sync::{Arc, Mutex};
+
+    use redlock_quorum::testing::MemoryNodes;
+
+    use crate::common::HOUR;
+
+    include!("schedule.rs");
+
+    #[tokio::test(start_paused = true)]
+    async fn each_hour_gets_one_report_although_its_first_run_hangs_and_its_second_fails() {
+        let nodes = MemoryNodes::new(3);
+        let attempts = Arc::new(Mutex::new(Vec::new()));
+        for _ in 0..2 {
+            let (redlock, attempts) = (nodes.redlock(), attempts.clone());
+            let send = move |hour| {
+                let mut attempts = attempts.lock().expect("no panic");
+                let earlier = attempts.iter().filter(|other| **other == hour).count();
+                attempts.push(hour);
+                async move {
+                    match earlier {
+                        0 => pending().await,
+                        1 => Err(std::io::Error::other("no mail server")),
+                        _ => Ok(()),
+                    }
+                }
+            };
+            tokio::spawn(async move { send_reports(&redlock, send).await });
+        }
+        tokio::time::sleep(3 * HOUR).await;
+        let attempts = attempts.lock().expect("no panic");
+        // The first and the last hour are incomplete.
+        let counts: Vec<_> = attempts.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
+        assert!(counts.len() == 4 && counts[1..3] == [3, 3], "{counts:?}");
+    }
 }
 
 mod hourly_job {
@@ -284,7 +323,7 @@ mod migration {
             migrate(&there, database.apply_missing_versions()).await
         };
         let (first, second) = tokio::join!(migrate(&here, database.apply_missing_versions()), take_over);
-        assert!(first.is_err_and(|error| matches!(error.downcast_ref(), Some(RunError::Lost))));
+        assert!(first.is_err_and(|error| matches!(error.downcast_ref(), Some(RunError::Lost(_)))));
         second.expect("the lock has expired");
         assert_eq!(*database.0.borrow(), [0, 1, 2]);
     }
@@ -323,7 +362,7 @@ mod blocking_work {
         let rival = nodes.redlock().mutex("export");
         for _ in 0..3 {
             assert!(
-                rival.try_acquire().await.expect("all nodes run").is_none(),
+                rival.try_acquire().await.is_err_and(|error| error.is_held()),
                 "free while the thread runs"
             );
             drop(page.expect("the thread continues"));
@@ -346,7 +385,7 @@ mod blocking_work {
             caller
                 .await
                 .expect("no panic")
-                .is_err_and(|error| matches!(error.downcast_ref(), Some(RunError::Lost)))
+                .is_err_and(|error| matches!(error.downcast_ref(), Some(RunError::Lost(_))))
         );
     }
 }
@@ -374,7 +413,7 @@ mod blocking_program {
                 if page == 1 {
                     runtime.block_on(operator.mutex("import").force_release()).expect("the node runs");
                     // Another caller of this client gets its turn only after the guard has become invalid.
-                    let is_free = async || redlock.mutex("import").try_acquire().expect("answered").is_some();
+                    let is_free = async || redlock.mutex("import").try_acquire().is_ok();
                     runtime.block_on(until("the loss", is_free));
                 }
             });
@@ -457,7 +496,8 @@ mod sharding {
         (0..3).for_each(|node| groups[0].stop(node));
         for name in names {
             match mutex(&theirs, &name).try_acquire().await {
-                Ok(guard) => assert!(guard.is_none(), "{name} has two holders"),
+                Ok(_) => panic!("{name} has two holders"),
+                Err(error) if error.is_held() => {}
                 Err(error) => assert!(unreachable.contains(&format!("redlock:{name}")), "{error}"),
             }
         }
@@ -487,10 +527,10 @@ mod limit {
         let nodes = MemoryNodes::new(3);
         let start = Instant::now();
         let result = report_lock(&nodes.redlock()).run(|_| std::future::pending::<()>()).await;
-        assert!(matches!(result, Err(RunError::Lost)), "{result:?}");
-        assert_eq!(start.elapsed(), Duration::from_secs(29));
-        let _next = report_lock(&nodes.redlock()).acquire().await.expect("free after the limit");
-        assert_eq!(start.elapsed().as_secs(), 30);
+        assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
+        assert_eq!(start.elapsed(), Duration::from_secs(30));
+        let _next = report_lock(&nodes.redlock()).acquire().await.expect("free after the margin");
+        assert!((30_989..31_100).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
     }
 }
 
@@ -542,7 +582,7 @@ mod long_ttl {
         nodes.partition(&holder, [0], Partition::CommandsLost);
         let _both = rival.mutex_all(["a", "b"]).acquire().await.expect("expired after 10 s");
         assert!(stopped.is_finished() && !continued.is_finished());
-        assert!(matches!(stopped.await, Ok(Err(RunError::Lost))));
+        assert!(matches!(stopped.await, Ok(Err(RunError::Lost(_)))));
         assert!(matches!(continued.await, Ok(Ok(Finished::Lost(())))));
     }
 
@@ -555,7 +595,7 @@ mod long_ttl {
         nodes.restart_empty(0);
         let rival = connect(with_long_ttl(nodes.builder())).await;
         let _next = rival.mutex("report").wait_forever().acquire().await.expect("the node runs");
-        assert!(!guard.is_valid(), "two holders");
+        assert!(guard.remaining().is_zero(), "two holders");
     }
 
     #[tokio::test(start_paused = true)]
@@ -638,7 +678,7 @@ mod quick_answer {
         sleep(TIMEOUT).await;
         nodes.stall(0);
         let begin = Instant::now();
-        redlock.mutex("try").try_acquire().await.expect_err("the node hangs");
+        assert!(!redlock.mutex("try").try_acquire().await.expect_err("the node hangs").is_held());
         assert_eq!(begin.elapsed().as_secs(), 2);
     }
 
@@ -698,16 +738,16 @@ mod claim {
         let mutex = |redlock: &Redlock| redlock.mutex("export").hold_at_least(10 * SECOND);
         let (server, worker, rival) = (nodes.redlock(), nodes.redlock(), nodes.redlock());
         let begin = Instant::now();
-        drop(mutex(&server).try_acquire().await.expect("the node runs").expect("free"));
+        drop(mutex(&server).try_acquire().await.expect("free"));
         assert_eq!(server.shutdown(SECOND).await, [""; 0]);
         drop(mutex(&rival).acquire().await.expect("the claim is not renewed"));
         assert_eq!(begin.elapsed().as_secs(), 10);
 
         // The worker of the first claim is late, and ends the second one.
         sleep(SECOND).await;
-        assert!(mutex(&worker).try_acquire().await.expect("the node runs").is_none());
+        assert!(mutex(&worker).try_acquire().await.is_err_and(|error| error.is_held()));
         mutex(&worker).force_release().await.expect("the node runs");
-        assert!(mutex(&rival).try_acquire().await.expect("the node runs").is_some());
+        assert!(mutex(&rival).try_acquire().await.is_ok());
     }
 }
 
@@ -871,7 +911,7 @@ mod cancellation_token {
         nodes.partition(&holder, [0], Partition::CommandsLost);
         let next = import(&nodes.redlock(), async |_| assert!(progress.borrow().has_cleaned_up)).await;
         next.expect("expired");
-        assert!(matches!(task.await, Ok(Err(RunError::Lost))));
+        assert!(matches!(task.await, Ok(Err(RunError::Lost(_)))));
     }
 
     /// Repeated, because a `select!` without `biased` chooses at random.
@@ -881,7 +921,7 @@ mod cancellation_token {
             let (task, progress) = start(MemoryNodes::like_production(1, seed).redlock()).await;
             let steps = progress.borrow().steps;
             advance(MINUTE).await;
-            assert!(matches!(timeout(MINUTE, task).await, Ok(Ok(Err(RunError::Lost)))));
+            assert!(matches!(timeout(MINUTE, task).await, Ok(Ok(Err(RunError::Lost(_))))));
             assert_eq!(*progress.borrow(), Progress { steps, has_cleaned_up: true });
         }
     }

@@ -12,7 +12,6 @@ async fn import(
     // The lock of stopped work can stay for its ttl. So wait for it, and do not use `try_run`.
     let ledger = redlock.mutex("ledger");
     let job = redlock.once("import").slot(day).wait().run(async |_job| -> Result<(), Error> {
-        // The `?` unwraps the result of the work. An error inside an `Ok` would count as done.
         ledger.run(async |_ledger| work().await).await?
     });
     match job.await? {

@@ -83,7 +83,7 @@ async fn loss_during_the_sleep_keeps_the_stored_reply() {
         }
     };
     let (result, ()) = join(limit_rate(&redlock, async { reply = Some(42) }), lose_permits).await;
-    assert!(matches!(result, Err(RunError::Lost)), "{result:?}");
+    assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
     assert_eq!(reply, Some(42));
 }
 

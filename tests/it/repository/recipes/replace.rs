@@ -1,9 +1,9 @@
 use std::time::Duration;
 
-use redlock_quorum::{ConnectError, Election, RedlockBuilder, RestartProtection};
+use redlock_quorum::{ConnectError, Election, RedlockBuilder};
 
 /// The old replicas use the key `app:leader`, with this `ttl`.
 async fn election(builder: RedlockBuilder, ttl: Duration) -> Result<Election, ConnectError> {
-    let builder = builder.max_ttl(ttl).ttl(ttl).restart_protection(RestartProtection::Strict);
+    let builder = builder.max_ttl(ttl).ttl(ttl);
     Ok(builder.namespace("app").connect().await?.election("leader"))
 }

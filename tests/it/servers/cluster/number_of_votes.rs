@@ -81,7 +81,7 @@ async fn votes_changed_as_documented_refuse_the_former_number() {
     cluster.masters[0].type_in::<()>("ACL SETUSER locks +set").await;
     gets_a_lock(&three_votes).await;
 
-    let guide = include_str!("../../../../docs/cluster.md");
+    let guide = include_str!("../../../../docs/failover.md");
     for key in guide.lines().filter_map(|line| line.strip_prefix("redis-cli -c DEL ")) {
         let key = key.trim_matches('\'');
         cluster.masters[COPIES.iter().position(|copy| *copy == key).unwrap_or(0)].delete(key).await;
@@ -95,6 +95,36 @@ async fn votes_changed_as_documented_refuse_the_former_number() {
     cluster.masters[0].kill();
     cluster.replicas[0].kill();
     assert!(refusal(&three_votes).await.contains("or two of its copies"));
+}
+
+/// Guarantee: One holder
+#[tokio::test]
+async fn number_of_votes_outlasts_an_empty_restart() {
+    let mut cluster = RedisCluster::start(3, NEVER_DOWN).await;
+    let (one_vote, three_votes) = (as_locks(&cluster), as_locks(&cluster) + "?votes=3");
+    for (right, number, wrong) in [(&one_vote, "1", &three_votes), (&three_votes, "3", &one_vote)] {
+        cluster.masters[0].delete(KEY).await;
+        let running = connect(right).await;
+        until("all nodes can vote", async || {
+            running.diagnose().await.nodes().iter().all(|node| node.can_vote())
+        })
+        .await;
+        cluster.masters[0].restart_empty().await;
+        until("a running client stores the number again", async || {
+            let stored = cluster.masters[0].try_ask::<Option<String>>(redis::cmd("GET").arg(KEY)).await;
+            stored.is_ok_and(|stored| stored.as_deref() == Some(number))
+        })
+        .await;
+        let error = refusal(wrong).await;
+        assert!(error.contains(&format!("with votes={number}, and this client")), "{error}");
+    }
+
+    // No client runs, so only the copies on the other masters are left.
+    cluster.masters[0].type_in::<()>("FLUSHALL").await;
+    let error = refusal(&one_vote).await;
+    assert!(error.contains("with votes=3, and this client with votes=1"), "{error}");
+    assert_eq!(cluster.masters[0].value(KEY).await, None);
+    gets_a_lock(&three_votes).await;
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use harness::cluster::RedisCluster;
-use harness::{SHORT_WAIT, Server, promptly, renewed, soon, until, until_within};
+use harness::{SHORT_WAIT, Server, UnlessHeld, promptly, renewed, soon, until, until_within};
 use redlock_quorum::{AcquireError, AnyLock, ConnectError, Redlock, Severity};
 
 use super::number_of_votes::COPIES;
@@ -79,8 +79,8 @@ async fn open_slot_with_one_vote_is_named_with_its_remedy() {
     let slot =
         open_slot("redlock", &cluster.masters[0], &cluster.masters[1], |key| !key.ends_with("#node")).await;
     let newcomer = connect(&address).await;
-    let plain = promptly(newcomer.mutex("job").try_acquire()).await.map(drop);
-    let fenced = promptly(newcomer.fenced_mutex("job").try_acquire()).await.map(drop);
+    let plain = promptly(newcomer.mutex("job").try_acquire()).await.unless_held().map(drop);
+    let fenced = promptly(newcomer.fenced_mutex("job").try_acquire()).await.unless_held().map(drop);
     for error in [plain, fenced].map(|result| result.expect_err("no vote").to_string()) {
         assert!(error.contains(&format!("ASK: the hash slot {slot} is being moved")), "{error}");
         assert!(error.contains("redis-cli --cluster fix"), "{error}");

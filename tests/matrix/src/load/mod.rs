@@ -6,8 +6,6 @@
 //! | two services | take turns with a second lock of each kind. The first also waits for the locks of the holder |
 //! | three more services | take turns with the mutex only. While they wait, nothing else tells them of a new master |
 //! | a script, every 3 s | connects, takes one turn with each kind, waits for the holder's locks meanwhile, and ends |
-//!
-//! `tests/versions/build` also compiles this file against commit 21a7e39, so it can only use the functions of that version.
 
 mod observer;
 
@@ -18,7 +16,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use harness::judge::{Moment, violations};
 use harness::load::{Kind, Load, Turn, Work};
-use redlock_quorum::{Redlock, RedlockBuilder, RestartProtection};
+use redlock_quorum::{Redlock, RedlockBuilder};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -31,7 +29,7 @@ const WORK: Duration = Duration::from_secs(1);
 /// Shorter than the 500 ms after which a client looks for a new master, so a release can get there before the waiters.
 const WORK_UNDER_THE_MUTEX: Duration = Duration::from_millis(300);
 
-/// Between two turns. Without it, a client of 21a7e39 starves the others, and the cell fails before its event.
+/// Between two turns.
 const PAUSE: Duration = Duration::from_millis(100);
 
 const BACKOFF: Duration = Duration::from_millis(500);
@@ -108,8 +106,6 @@ impl Process {
                     self.load.add(client, &format!("rival {number}"), once((turn, work)));
                 }
             }
-            ["excuse"] => self.load.record().excuse_current_guards(),
-            ["excused"] => return Ok(self.load.record().excused.to_string()),
             ["reset"] => {
                 self.load.record().errors.clear();
                 self.progress_since = Moment::now();
@@ -117,12 +113,11 @@ impl Process {
             ["lacking", ref only @ ..] => {
                 let (record, generation) = (self.load.record(), self.generations.len() - 1);
                 let lacks = |role: Role| {
-                    observer::lacks(
-                        &record,
-                        self.progress_since,
-                        &role.name(generation),
-                        &wanted(role, self.parts),
-                    )
+                    let mut wanted = wanted(role, self.parts);
+                    if role == Role::Script && only == ["except", "long", "queue"] {
+                        wanted.retain(|lock| *lock != Lock::Busy(Kind::Mutex));
+                    }
+                    observer::lacks(&record, self.progress_since, &role.name(generation), &wanted)
                 };
                 let long_lived = roles().filter(|_| only != ["scripts"]);
                 return Ok(long_lived.chain([Role::Script]).filter_map(lacks).collect::<Vec<_>>().join("; "));
@@ -173,7 +168,7 @@ fn builder(words: &[&str]) -> Result<RedlockBuilder, Box<dyn Error>> {
     let (nodes, settings) = words.split_first().ok_or("no nodes")?;
     settings.iter().try_fold(Redlock::builder().nodes(*nodes), |builder, setting| {
         Ok(match setting.split_once('=').ok_or("no setting")? {
-            ("restart_protection", "strict") => builder.restart_protection(RestartProtection::Strict),
+            ("namespace", namespace) => builder.namespace(namespace),
             ("ttl", seconds) => builder.ttl(Duration::from_secs(seconds.parse()?)),
             ("max_ttl", seconds) => builder.max_ttl(Duration::from_secs(seconds.parse()?)),
             _ => return Err("an unknown setting".into()),

@@ -31,6 +31,7 @@ impl Command {
             Command::CheckMarker { .. }
             | Command::AllowVoting { .. }
             | Command::JoinWaitList { .. }
+            | Command::Enqueue { .. }
             | Command::LeaveWaitList { .. }
             | Command::Inspect { .. }
             | Command::Exists { .. }

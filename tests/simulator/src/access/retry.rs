@@ -13,8 +13,9 @@ impl Retry {
             polls_from: _,
         } = self;
         (deadline, failures, splits).hash(all);
-        let WaitLists { since, is_listed, requeue_at, notified_by, notification_failed } = wait_lists;
+        let WaitLists { since, is_listed, requeue_at, notified_by, notification_failed, queue } = wait_lists;
         (since, is_listed, requeue_at, notification_failed).hash(all);
+        assert!(queue.is_none(), "tickets come from the first node, so the nodes are not interchangeable");
         notified_by.iter().for_each(|node| "notified".hash(&mut each[*node]));
         last_failure.is_some().hash(all);
         if let Some(Failure { reason, votes }) = last_failure.as_deref() {

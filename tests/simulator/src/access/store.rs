@@ -7,6 +7,18 @@ impl Store {
         (marker.high_water, marker.floor) = (FencingToken::LAST, FencingToken::LAST);
     }
 
+    /// Removes one of the keys that belong to a lock.
+    pub fn evict(&mut self, key: &Key, victim: crate::fault::Victim) {
+        use crate::fault::Victim;
+        match victim {
+            Victim::Lock | Victim::Record => _ = self.entries.remove(key),
+            Victim::Readers => _ = self.readers.remove(key),
+            Victim::Token => _ = self.counters.remove(key),
+            Victim::Marker => _ = self.markers.remove(key.namespace()),
+            Victim::Witness => _ = self.witnesses.remove(key.namespace()),
+        }
+    }
+
     /// Whether the node has a record that the namespace of a key is in use.
     pub fn is_in_use(&self, key: &Key) -> bool {
         self.markers.get(key.namespace()).is_some_and(|marker| marker.is_in_use)

@@ -157,7 +157,7 @@ impl World {
         if answer.reply.has_other_settings() {
             self.run_marker_recovery(client, |recovery, _, out| recovery.notice_refusal(node, out));
         }
-        if answer.votes_from.is_none() {
+        if answer.votes_from != Some(Instant::NEVER) {
             return answer;
         }
         self.run_marker_recovery(client, |marker_recovery, _, out| marker_recovery.notice(node, out));

@@ -191,6 +191,9 @@ impl NamelessHash for Client {
             begun,
             attempts,
             others_wait_until,
+            // Only waiters use these two, and their scopes are not folded.
+            ticket_clock: _,
+            round_trip: _,
             links,
             voters,
             reconnects,
@@ -267,12 +270,13 @@ impl NamelessHash for Server {
             former,
             failover,
             store,
+            statistics,
             precision: _,
             had_record: _,
             late: _,
         } = self;
         (dial, up, stalled, full, boot, process, history).hash(&mut all);
-        (always_master, started_with_data, started_at, copy, former, failover).hash(&mut all);
+        (always_master, started_with_data, started_at, copy, former, failover, statistics).hash(&mut all);
         store.hash_strict_part(&mut all);
         let key = store
             .entries()
@@ -287,11 +291,13 @@ impl NamelessHash for Wire {
 
     fn hash_without_names(&self) -> u64 {
         let mut hasher = hasher();
-        let Wire { id: _, boot, broken, requests, open, answers } = self;
+        // Worlds with a witness are not folded.
+        let Wire { id: _, boot, broken, requests, open, answers, held: _, is_replacing: _ } = self;
         (boot, broken, requests.len(), open.len(), answers.len()).hash(&mut hasher);
         for request in requests {
             match request {
                 Request::Hello => 0_u8.hash(&mut hasher),
+                Request::Check(_) => unreachable!("not folded"),
                 Request::Command(command) => hash_command(command, &mut hasher),
             }
         }
@@ -304,6 +310,7 @@ impl NamelessHash for Wire {
                 Reply::Hello(info_reply) => (0_u8, info_reply).hash(&mut hasher),
                 Reply::Answer(answer) => (1_u8, answer).hash(&mut hasher),
                 Reply::Message => 2_u8.hash(&mut hasher),
+                Reply::Look { .. } => unreachable!("not folded"),
             }
         }
         hasher.finish()
@@ -333,6 +340,7 @@ fn hash_command(command: &Command, hasher: &mut impl Hasher) {
         }
         Command::Inspect { key: _ } | Command::Remove { key: _ } => 4_u8.hash(hasher),
         Command::JoinWaitList { waited, key: _ } => (5_u8, waited).hash(hasher),
+        Command::Enqueue { .. } => unreachable!("a scope with waiters is not folded"),
         Command::LeaveWaitList { key: _ } => 6_u8.hash(hasher),
         Command::Propose { ttl, fence, shared_config, key: _, value: _ } => {
             (7_u8, ttl, fence, shared_config).hash(hasher);

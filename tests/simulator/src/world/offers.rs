@@ -24,10 +24,8 @@ impl World {
                 out.push(Offer { weight, step });
             }
         };
-        let is_settled = !self.scope.is_prompt || self.is_settled();
         for &(span, weight) in &weather.spans {
-            let may_pass = is_settled || matches!(span, Span::Micros(..=1_000));
-            if may_pass && self.after(span) > self.now && self.now < self.scope.ends_at {
+            if self.after(span) > self.now && self.now < self.scope.ends_at {
                 offer(weight, Step::Pass(span));
             }
         }
@@ -180,8 +178,11 @@ impl World {
                 FaultClass::Stalls => offer(Fault::Stall(node)),
                 FaultClass::Fullness if server.full => offer(Fault::Drain(node)),
                 FaultClass::Fullness => offer(Fault::Fill(node)),
-                FaultClass::Eviction => offer(Fault::Evict(node)),
+                FaultClass::Eviction => {
+                    self.scope.victims().for_each(|victim| offer(Fault::Evict(node, victim)));
+                }
                 FaultClass::Flushes => offer(Fault::Flush(node)),
+                FaultClass::Purges => offer(Fault::Purge(node)),
                 FaultClass::WrongTokens if node == 0 && self.servers.len() > 2 => offer(Fault::Corrupt(node)),
                 FaultClass::Jumps => {
                     offer(Fault::JumpForward(node));
@@ -258,8 +259,12 @@ impl World {
             // A client that makes no more attempts does not need the votes of nodes.
             let asks_no_more = client.begun >= self.scope.most_claims && client.wish.iter().all(is_lost);
             if !asks_no_more {
-                let nodes = 0..self.servers.len();
-                nodes.for_each(|node| consider(client.dial.when(client.voters.votes_from(node))));
+                for node in 0..self.servers.len() {
+                    consider(client.dial.when(client.voters.votes_from(node)));
+                    if self.scope.uses_witness && client.fencing.is_some() {
+                        consider(client.dial.when(client.voters.waits(node).witness.fenced));
+                    }
+                }
             }
         }
         for server in self.servers.iter().filter(|server| server.up) {

@@ -50,6 +50,8 @@ pub enum Step {
         /// The client.
         client: ClientIndex,
     },
+    /// All clients look at the witness, as they do every few seconds. Only after the faults have ended.
+    Look,
     /// The holder releases.
     Release {
         /// The client.
@@ -172,7 +174,9 @@ pub enum Note {
         before: JobState,
         /// What it does now.
         state: JobState,
-        /// The number of nodes that did not answer its last command.
+        /// Whether it held the lock when it decided. A later answer in the same step can end the lock.
+        is_locked: bool,
+        /// The number of nodes that did not answer its last command, or may have evicted the record.
         silent: usize,
         /// The number of nodes that had the record, but answered that they do not have it.
         lost: usize,
@@ -216,6 +220,7 @@ impl fmt::Display for Step {
             Step::EndJob { client } => write!(f, "the job of c{} ends", client + 1),
             Step::Extend { client } => write!(f, "c{} extends by hand", client + 1),
             Step::Alarm { client } => write!(f, "c{} hears that its key may have changed", client + 1),
+            Step::Look => f.write_str("all clients look at the witness"),
             Step::Release { client } => write!(f, "c{} releases", client + 1),
             Step::HandOff { client } => write!(f, "c{} hands off to another caller of its own", client + 1),
             Step::Abandon { client } => write!(f, "c{} gives up wanting", client + 1),
@@ -257,6 +262,7 @@ impl fmt::Display for Note {
                     Command::Extend { value, .. } => ("EXTEND", Some(value)),
                     Command::Release { value, .. } => ("RELEASE", Some(value)),
                     Command::JoinWaitList { .. } => ("JOIN WAIT LIST", None),
+                    Command::Enqueue { .. } => ("ENQUEUE", None),
                     Command::LeaveWaitList { .. } => ("LEAVE WAIT LIST", None),
                     Command::Inspect { .. } => ("INSPECT", None),
                     Command::Exists { .. } => ("EXISTS", None),
@@ -264,7 +270,8 @@ impl fmt::Display for Note {
                     Command::Follow { .. } => ("FOLLOW", None),
                     Command::Remove { .. } => ("REMOVE", None),
                 };
-                write!(f, "c{} to n{}: {what}", client + 1, node + 1)?;
+                let turn = if command.key().is_in_turn() { " IN TURN" } else { "" };
+                write!(f, "c{} to n{}: {what}{turn}", client + 1, node + 1)?;
                 value.map_or(Ok(()), |value| write!(f, " {value:?}"))
             }
             Note::Fed { client, state, event } => write!(f, "c{}: {event} while {state}", client + 1),

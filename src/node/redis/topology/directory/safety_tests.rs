@@ -75,6 +75,23 @@ impl Fake {
         self.on("EXISTS", format!("-MOVED 2639 {}", masters[0].address));
     }
 
+    fn reports(&self, View { master, age, epoch, quorum, others, flags }: View) {
+        let fields = format!(
+            "ip 127.0.0.1 port {master} flags {flags} role-reported-time {} config-epoch {epoch} \
+             quorum {quorum} num-other-sentinels {others}",
+            age.as_millis()
+        );
+        self.on("SENTINEL MASTER", array(fields.split(' ').map(text)));
+    }
+
+    fn fails(&self) {
+        self.on("SENTINEL", "-ERR down");
+    }
+
+    fn has_stored_the_number(&self) -> bool {
+        lock(&self.received).iter().any(|(command, _)| command.starts_with("SET {redlock}#votes"))
+    }
+
     fn has_stored_a_copy(&self) -> bool {
         lock(&self.received).iter().any(|(command, _)| command.ends_with("}redlock#votes 3 NX"))
     }
@@ -102,26 +119,40 @@ struct View {
     epoch: u64,
     quorum: usize,
     others: usize,
+    flags: &'static str,
 }
 
-const AGREES: View = View { master: 1, age: MINUTE, epoch: 0, quorum: 1, others: 0 };
+const AGREES: View = View { master: 1, age: MINUTE, epoch: 0, quorum: 1, others: 0, flags: "master" };
 const DISAGREES: View = View { master: 2, ..AGREES };
 
 async fn sentinels(views: &[View]) -> (Vec<Arc<Fake>>, Arc<NodeContext>) {
     let mut fakes = Vec::new();
-    for View { master, age, epoch, quorum, others } in views {
-        let fields = format!(
-            "ip 127.0.0.1 port {master} flags master role-reported-time {} config-epoch {epoch} \
-             quorum {quorum} num-other-sentinels {others}",
-            age.as_millis()
-        );
+    for view in views {
         let fake = Fake::start().await;
         fake.on("SENTINEL MYID", text(&fake.address.to_string()));
-        fake.on("SENTINEL MASTER", array(fields.split(' ').map(text)));
+        fake.reports(*view);
         fakes.push(fake);
     }
-    let hosts: Vec<_> = fakes.iter().map(|fake| fake.address.to_string()).collect();
-    (fakes, node(&format!("redis+sentinel://{}/mymaster", hosts.join(","))))
+    let node = node_listing(&fakes);
+    (fakes, node)
+}
+
+/// Starts three Sentinels that know each other.
+async fn group_of_three(view: View) -> Vec<Arc<Fake>> {
+    let (fakes, _) = sentinels(&[View { others: 2, ..view }; 3]).await;
+    for fake in &fakes {
+        let peers = fakes.iter().filter(|peer| peer.address != fake.address).map(|peer| {
+            let fields = format!("runid {} ip 127.0.0.1 port {}", peer.address, peer.address.port);
+            array(fields.split(' ').map(text))
+        });
+        fake.on("SENTINEL SENTINELS", array(peers));
+    }
+    fakes
+}
+
+fn node_listing<'a>(sentinels: impl IntoIterator<Item = &'a Arc<Fake>>) -> Arc<NodeContext> {
+    let hosts: Vec<_> = sentinels.into_iter().map(|fake| fake.address.to_string()).collect();
+    node(&format!("redis+sentinel://{}/mymaster", hosts.join(",")))
 }
 
 /// Starts the masters of a healthy cluster, whose clients use one vote.
@@ -135,7 +166,7 @@ async fn cluster(size: usize) -> Vec<Arc<Fake>> {
 }
 
 fn node(address: &str) -> Arc<NodeContext> {
-    nodes(&[address], RestartProtection::Standard).remove(0)
+    nodes(&[address], RestartProtection::Off).remove(0)
 }
 
 fn node_at(member: &Fake) -> Arc<NodeContext> {
@@ -160,6 +191,53 @@ async fn master_of(views: &[View]) -> Option<(Address, Promotion)> {
 async fn half_of_the_sentinels_confirm_no_master() {
     assert_eq!(master_of(&[AGREES, AGREES, DISAGREES, DISAGREES]).await, None);
     assert!(master_of(&[AGREES, AGREES, AGREES, DISAGREES]).await.is_some());
+}
+
+#[tokio::test]
+async fn foreign_sentinel_beside_silent_ones_confirms_no_master() {
+    let (own, foreign) = (group_of_three(AGREES).await, group_of_three(DISAGREES).await);
+    own.iter().for_each(|sentinel| sentinel.fails());
+    let group = ask_all(&node_listing([&own[0], &own[1], &foreign[0]])).await;
+    assert_eq!(group.settled_master(), None);
+    assert!(
+        group.reason().starts_with("at least half of the 3 Sentinels in the address"),
+        "{}",
+        group.reason()
+    );
+}
+
+#[tokio::test]
+async fn masters_with_as_many_listed_sentinels_are_not_used() {
+    let (own, foreign) = (group_of_three(AGREES).await, group_of_three(DISAGREES).await);
+    let group = ask_all(&node_listing([&own[0], &foreign[0]])).await;
+    assert_eq!(group.settled_master(), None);
+    assert_eq!([1, 2].map(|port| group.confirmed_at(&local(port))), [None; 2]);
+
+    let group = ask_all(&node_listing([&own[0], &own[1], &foreign[0]])).await;
+    assert_eq!(group.settled_master().map(|(master, _)| master), Some(local(1)));
+}
+
+/// The leader of a failover names the former master until it has told all replicas.
+#[tokio::test]
+async fn one_of_two_listed_sentinels_delays_no_failover() {
+    let leads =
+        |sentinel: &Fake| sentinel.reports(View { flags: "master,failover_in_progress", ..DISAGREES });
+    for lags in [leads, Fake::fails] {
+        let own = group_of_three(AGREES).await;
+        lags(&own[0]);
+        assert!(ask_all(&node_listing(&own[..2])).await.settled_master().is_some());
+    }
+}
+
+#[tokio::test]
+async fn master_stays_confirmed_when_the_listed_sentinel_fails() {
+    let own = group_of_three(AGREES).await;
+    let mut group = ask_all(&node_listing(&own[..1])).await;
+    own[0].fails();
+    while group.listed_answers().count() > 0 {
+        promptly(group.next_answer()).await;
+    }
+    assert!(group.confirmed_at(&local(1)).is_some());
 }
 
 /// `r` rejects the login, `d` is down, and `a` answers. Each of the last kind knows all others.
@@ -360,4 +438,57 @@ async fn copy_of_the_votes_is_stored_only_if_the_key_says_three() {
         assert_eq!(established.expect("agreed").unfit, None);
         assert_eq!(masters.iter().any(|master| master.has_stored_a_copy()), is_copied, "{key}");
     }
+}
+
+/// The first master has the key and one copy, and has lost both.
+#[tokio::test]
+async fn one_vote_is_stored_only_if_the_copies_are_missing() {
+    const DOWN: &str = "-LOADING wait";
+    const DENIED: &str = "-NOPERM no permissions to access a key";
+    let three = &*text("3");
+    for (copies, is_stored) in [
+        (["_", "_"], true),
+        (["_", DOWN], true),
+        ([DENIED, DENIED], true),
+        ([DOWN, DOWN], false),
+        (["_", three], false),
+        ([three, DOWN], false),
+    ] {
+        let masters = cluster(3).await;
+        for (master, reply) in masters.iter().zip(["_", copies[0], copies[1]]) {
+            master.on("GET", reply);
+        }
+        let unfit = establish(&node_at(&masters[0])).await.ok().and_then(|established| established.unfit);
+        assert_eq!(masters[0].has_stored_the_number(), is_stored, "{copies:?}");
+        assert_eq!(unfit.is_some_and(|why| why.contains("with votes=3")), copies.contains(&three));
+    }
+}
+
+#[tokio::test]
+async fn copies_do_not_concern_another_hash_tag() {
+    let master = cluster(1).await.remove(0);
+    master.on("GET", text("3"));
+    master.on("GET {shop}#votes", "_");
+    let reason = refusal(&node(&format!("redis+cluster://{}/shop", master.address))).await;
+    assert!(reason.ends_with("it was deleted at once"), "{reason}");
+}
+
+#[tokio::test]
+async fn reconnect_waits_for_the_key_only_while_the_cluster_is_down() {
+    let master = cluster(1).await.remove(0);
+    let node = node_at(&master);
+    assert_eq!(establish(&node).await.expect("agreed").unfit, None);
+    for (reply, connects) in [("The cluster is down", false), ("Hash slot not served", true)] {
+        master.on("GET {redlock}#votes", format!("-CLUSTERDOWN {reply}"));
+        assert_eq!(establish(&node).await.is_ok(), connects, "{reply}");
+    }
+}
+
+#[tokio::test]
+async fn reconnect_notices_another_number_of_votes() {
+    let master = cluster(1).await.remove(0);
+    let node = node_at(&master);
+    assert_eq!(establish(&node).await.expect("agreed").unfit, None);
+    master.on("GET", text("3"));
+    assert!(establish(&node).await.expect("connected").unfit.is_some());
 }

@@ -1,0 +1,95 @@
+//! The wait for a server that has just started.
+
+use std::process::{Command, Stdio};
+
+use futures::future::join_all;
+use harness::{Server, promptly, until};
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use super::{is_test_server_warning, next_message, output_of};
+
+/// Returns the exit code and all output. `on_terminal` puts the command under `script`.
+async fn typed(server: &Server, arguments: &str, on_terminal: bool) -> (Option<i32>, String) {
+    let line = format!(r#""$REDLOCK" {arguments}"#);
+    let mut command = Command::new(if on_terminal { "script" } else { "sh" });
+    if on_terminal {
+        command.args(["--quiet", "--return", "/dev/null"]);
+    }
+    command.args(["-c", &line]).env("REDLOCK", env!("CARGO_BIN_EXE_redlock"));
+    command.env("REDLOCK_NODES", server.address()).stdin(Stdio::null());
+    let output =
+        output_of(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started")).await;
+    (output.status.code(), String::from_utf8([output.stderr, output.stdout].concat()).expect("UTF-8"))
+}
+
+#[tokio::test]
+async fn wait_for_a_new_server_is_explained_only_to_a_person() {
+    let server = Server::start().await;
+    let silent = [
+        "run a -- echo ran",
+        "run b -n -- echo ran",
+        "run c -n --fenced -- echo ran",
+        "run d --wait 25s -- echo ran",
+        "once e --every 1h -- echo ran",
+    ];
+    let explained = [("run f -v -- true", false), ("run g -- true", true), ("status", true), ("list", true)];
+    let (silent_ends, explained_ends) = tokio::join!(
+        join_all(silent.map(|arguments| typed(&server, arguments, false))),
+        join_all(explained.map(|(arguments, on_terminal)| typed(&server, arguments, on_terminal))),
+    );
+    assert_eq!(silent_ends, vec![(Some(0), "ran\n".to_owned()); silent.len()]);
+    for (code, text) in explained_ends {
+        assert_eq!(
+            (code, text.matches("For a test server, set restart_protection to off").count()),
+            (Some(0), 1),
+            "{text}"
+        );
+        assert!(!text.contains("still connecting"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn off_skips_the_wait_with_one_warning() {
+    let server = Server::start().await;
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+    command.env("REDLOCK_NODES", server.address()).env("REDLOCK_MAX_TTL", "1h");
+    command.env("REDLOCK_RESTART_PROTECTION", "off").args(["run", "a", "-n", "--", "true"]);
+    let ended = promptly(command.kill_on_drop(true).output()).await.expect("started");
+    let messages = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success() && messages.lines().count() == 1, "{ended:?}");
+    assert!(is_test_server_warning(&messages), "{messages}");
+}
+
+#[tokio::test]
+async fn verbose_command_explains_a_wait_that_is_too_long_for_connect() {
+    let server = Server::start().await;
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+    command.env("REDLOCK_NODES", server.address()).env("REDLOCK_MAX_TTL", "1h");
+    let mut command =
+        command.args(["run", "a", "-v", "--", "true"]).stderr(Stdio::piped()).kill_on_drop(true).spawn();
+    let stderr = command.as_mut().expect("started").stderr.take().expect("a pipe");
+    let message = next_message(&mut BufReader::new(stderr).lines()).await;
+    assert!(
+        message.contains("no lock is available for the next") && message.contains("started"),
+        "{message}"
+    );
+}
+
+/// The slots of `--every 1d` are named, and their records live longer than a day.
+#[tokio::test]
+async fn daily_job_needs_a_witness_of_one_day_after_an_eviction() {
+    let server = Server::start_with(&["--maxmemory-policy", "allkeys-random"]).await;
+    server.set("cached", "page").await;
+    server.type_in::<()>("CONFIG SET maxmemory 1").await;
+    until("an eviction", async || server.info("stats", "evicted_keys").await == "1").await;
+    server.type_in::<()>("CONFIG SET maxmemory 100mb").await;
+    let witness = format!("0 1@{} old", server.info("server", "run_id").await);
+    for (hours, expected) in [(23, Some(125)), (25, Some(0))] {
+        let remaining = (10 * 365 * 24 - hours) * 3_600;
+        server
+            .ask::<()>(redis::cmd("SET").arg("redlock#witness").arg(&witness).arg("EX").arg(remaining))
+            .await;
+        let (code, text) = typed(&server, "once a --every 1d -- echo ran", false).await;
+        assert_eq!((code, text.ends_with("ran\n")), (expected, expected == Some(0)), "{text}");
+    }
+}

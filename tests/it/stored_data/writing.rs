@@ -1,0 +1,161 @@
+//! The keys and values that the client writes, compared with the snapshots in the text files.
+//!
+//! A difference is a change of the data format. If you intend it, first add the former data to
+//! [`reading`](super::reading), and then correct the snapshot and docs/operations.md#keys.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use futures::future::join_all;
+use harness::cluster::RedisCluster;
+use harness::{LONG_TTL, PROMPT, Server, over, promptly, until};
+use redlock_quorum::{Once, Redlock, RestartProtection};
+
+use super::{fingerprint, since_1970};
+use crate::common::{HOUR, acquired, connected, ms, secs};
+
+/// Replaces a word that differs from run to run with the name of its kind.
+fn placeholder(word: &str) -> &str {
+    let is_now = |per_second: u64| {
+        word.parse::<u64>().is_ok_and(|time| (time / per_second).abs_diff(since_1970().as_secs()) < 3_600)
+    };
+    let is_random = word.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        && word.bytes().any(|byte| byte != b'0');
+    match word.len() {
+        _ if is_now(1) => "<seconds>",
+        _ if is_now(1_000) => "<milliseconds>",
+        _ if is_now(1_000_000) => "<microseconds>",
+        32 if is_random => "<32 hex>",
+        40 if is_random => "<40 hex>",
+        _ => word,
+    }
+}
+
+/// Returns a line for a key, and one for each of its fields or members. `None` if it has just expired.
+async fn describe(server: &Server, key: &str) -> Option<String> {
+    let kind: String = server.type_in(&format!("TYPE {key}")).await;
+    let pairs = async |command: String| {
+        let pairs: BTreeMap<String, String> = server.type_in(&command).await;
+        pairs.iter().map(|(name, value)| format!("\n    {name} = {value}")).collect::<String>()
+    };
+    let content = match kind.as_str() {
+        "none" => return None,
+        "string" => format!(" {}", server.value(key).await?),
+        "hash" => pairs(format!("HGETALL {key}")).await,
+        "zset" => pairs(format!("ZRANGE {key} 0 -1 WITHSCORES")).await,
+        _ => panic!("{key} has the new type {kind}"),
+    };
+    let lifetime = if server.expiry(key).await.is_some() { "expires" } else { "stays" };
+    Some(format!("{key} ({kind}, {lifetime}){content}\n"))
+}
+
+/// Describes all keys of these servers, in the order of their names.
+async fn snapshot(servers: &[Server]) -> String {
+    let mut keys = Vec::new();
+    for server in servers {
+        for key in server.keys().await {
+            keys.extend(describe(server, &key).await);
+        }
+    }
+    keys.sort();
+    let addresses: Vec<_> = servers.iter().map(Server::address).collect();
+    let mut text = keys.concat().replace(&fingerprint(&addresses), "<fingerprint>");
+    for address in &addresses {
+        text = text.replace(&format!("{address},"), "<address>,");
+        text = text.replace(&format!("{address}\n"), "<address>\n");
+    }
+    let is_separator = |letter: char| !letter.is_ascii_alphanumeric();
+    let parts = text.split_inclusive(is_separator).flat_map(|part| {
+        let (word, separator) = part.split_at(part.trim_end_matches(is_separator).len());
+        [placeholder(word), separator]
+    });
+    parts.collect()
+}
+
+/// Polls, because some keys are written or deleted in the background.
+async fn assert_stored(servers: &[Server], expected: &str) {
+    let started = Instant::now();
+    loop {
+        let stored = snapshot(servers).await;
+        if stored == expected {
+            return;
+        }
+        assert!(started.elapsed() < PROMPT, "the data format has changed. The servers have:\n{stored}");
+        tokio::time::sleep(ms(100)).await;
+    }
+}
+
+async fn client(nodes: impl IntoIterator<Item = String>) -> Redlock {
+    connected(over(nodes).holder("host/1")).await
+}
+
+#[tokio::test]
+async fn each_kind_of_lock_writes_its_snapshot() {
+    let servers = [Server::start().await];
+    let (redlock, rival) = (client([servers[0].address()]).await, client([servers[0].address()]).await);
+    promptly(redlock.bootstrap()).await.expect("a new namespace");
+
+    let _mutex = acquired(redlock.mutex("mutex").metadata("rack:4")).await;
+    let _waiter = tokio::spawn(rival.mutex("mutex").wait_forever().acquire());
+    let _fenced = promptly(redlock.fenced_mutex("fenced").acquire()).await.expect("free");
+    let _set = promptly(redlock.mutex_all(["set/a", "set/b"]).acquire()).await.expect("free");
+    let permits = join_all([(); 2].map(|()| redlock.semaphore("permits", 2).acquire()));
+    let _permits: Vec<_> = promptly(permits).await.into_iter().map(|permit| permit.expect("free")).collect();
+    let _waiter_for_a_permit = tokio::spawn(rival.semaphore("permits", 2).wait_forever().acquire());
+    let _reader = acquired(redlock.rwlock("read").read()).await;
+    let _waiting_writer = tokio::spawn(rival.rwlock("read").write().wait_forever().acquire());
+    let _writer = acquired(redlock.rwlock("written").write()).await;
+    let election = redlock.election("election").candidate("10.0.0.7:8080");
+    let leadership = promptly(election.campaign()).await.expect("no other candidate");
+    promptly(leadership.proclaim("ready")).await.expect("the leader");
+
+    // With this period, the present one has the number 1.
+    let periodic = redlock.once("periodic").every(secs(since_1970().as_secs()));
+    for job in [redlock.once("50%:done").slot("v:1"), periodic] {
+        assert_eq!(promptly(job.run(async |_| ())).await.expect("free"), Once::Ran(()));
+    }
+    let job = redlock.once("50%:running").slot("v:1").no_overlap();
+    let outcome = job.run(async |_| assert_stored(&servers, include_str!("locks.txt")).await).await;
+    assert_eq!(outcome.expect("free"), Once::Ran(()));
+}
+
+/// `reconfigure` begins a wait, which fills the fields that a voting marker lacks.
+#[tokio::test]
+async fn waiting_servers_write_their_snapshot() {
+    let servers = join_all([(); 3].map(|()| Server::start())).await;
+    let addresses = || servers.iter().map(Server::address);
+    let former = connected(over(addresses()).max_ttl(2 * LONG_TTL)).await;
+    promptly(former.bootstrap()).await.expect("a new namespace");
+    for server in &servers {
+        until("a marker", async || server.type_in("HEXISTS redlock#node process").await).await;
+    }
+    let redlock = client(addresses()).await;
+    promptly(redlock.reconfigure()).await.expect("all servers run");
+    let witness = "redlock#witness (string, expires) 0 0 <32 hex>\n";
+    assert_stored(&servers, &(include_str!("waiting.txt").repeat(3) + &witness.repeat(3))).await;
+}
+
+#[tokio::test]
+async fn promoted_server_writes_its_snapshot() {
+    let master = Server::start_with(&["--repl-diskless-sync-delay", "0"]).await;
+    let servers = [Server::start_with(&["--replicaof", "127.0.0.1", &master.port().to_string()]).await];
+    until("a replica", async || servers[0].info("replication", "master_link_status").await == "up").await;
+    servers[0].type_in::<()>("REPLICAOF NO ONE").await;
+    let builder = over([servers[0].address()]).restart_protection(RestartProtection::Strict);
+    let redlock = builder.connect_lazy().expect("valid settings");
+    promptly(redlock.diagnose()).await;
+    assert_stored(&servers, include_str!("promoted.txt")).await;
+}
+
+#[tokio::test]
+async fn cluster_clients_write_their_snapshots() {
+    let snapshots = [("", include_str!("one_vote.txt")), ("?votes=3", include_str!("three_votes.txt"))];
+    join_all(snapshots.map(async |(options, expected)| {
+        let cluster = RedisCluster::start(3, HOUR).await;
+        let redlock = client([cluster.address() + options]).await;
+        promptly(redlock.bootstrap()).await.expect("a new namespace");
+        let _guard = acquired(redlock.mutex("mutex")).await;
+        assert_stored(&cluster.masters, expected).await;
+    }))
+    .await;
+}
