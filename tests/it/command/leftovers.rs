@@ -205,9 +205,33 @@ async fn step_that_a_signal_to_all_has_orphaned_is_no_daemon() {
         .await;
         holder.signal(Signal::CONT);
         until("the step gets TERM", async || holder.has("term")).await;
+        if signal == Signal::TERM {
+            // Longer than the wait after a program that fails. The absence of KILL is no event.
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            assert!(holder.runs("worker"), "{rest}: the step has not got its grace");
+        }
         holder.let_worker_finish();
         holder.exit_code().await;
         assert!(!holder.runs("worker") && holder.runs("daemon"), "{signal:?} {rest}");
     }))
     .await;
+}
+
+/// Another thread can run its handler too late for the previous test, but rarely does.
+#[tokio::test]
+async fn only_the_main_thread_of_the_command_gets_a_stop() {
+    let cluster = Cluster::start(1).await;
+    // The warning about restart protection starts the thread that writes messages.
+    let holder = Holder::start(&cluster, "run job", "sh", "sh work").await;
+    let stops = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
+    let stops: u64 = stops.map(|signal| 1 << (signal.as_raw() - 1)).iter().sum();
+    let blocked_stops = |thread: &Path| {
+        let status = std::fs::read_to_string(thread.join("status")).expect("it runs");
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigBlk:")).expect("a mask");
+        u64::from_str_radix(mask.trim(), 16).expect("a number") & stops
+    };
+    let threads = std::fs::read_dir(format!("/proc/{}/task", holder.id().as_raw_nonzero())).expect("it runs");
+    let masks: Vec<_> = threads.map(|thread| blocked_stops(&thread.expect("a thread").path())).collect();
+    assert_eq!(masks, [0, stops]);
+    assert_eq!(blocked_stops(Path::new(&format!("/proc/{}", holder.watchdog().as_raw_nonzero()))), 0);
 }
