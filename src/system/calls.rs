@@ -20,11 +20,29 @@ pub(crate) async fn on_thread<T: Send + 'static>(
 ) -> io::Result<T> {
     let permit = THREADS.acquire().await.map_err(io::Error::other)?;
     let (sender, result) = oneshot::channel();
-    std::thread::Builder::new().name("redlock-connect".to_owned()).spawn(move || {
+    start_thread("redlock-connect", move || {
         let _ = sender.send(call());
         drop(permit);
     })?;
     result.await.map_err(io::Error::other)?
+}
+
+/// Starts a thread for blocking calls.
+///
+/// With the feature `cli`, it gets no signal that asks for a stop. When the command asks whether it has got
+/// one, a handler on another thread may not have run yet. It would then take a stopped step for a daemon, or
+/// record a stopped job.
+pub fn start_thread(name: &str, calls: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    #[cfg(all(unix, feature = "cli"))]
+    let _unblock = {
+        use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+
+        // A thread inherits the mask. If it set its own, a signal could come first.
+        let stops = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT]);
+        let before = stops.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+        super::sync::OnDrop::new(move || _ = before.thread_set_mask())
+    };
+    std::thread::Builder::new().name(name.to_owned()).spawn(calls).map(drop)
 }
 
 pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {

@@ -4,8 +4,9 @@ use std::fmt::Display;
 use std::io::Write;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{LazyLock, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
+
+use redlock_quorum::internal::start_thread;
 
 /// A line, and how the writer confirms that it is written.
 type Message = (String, Sender<()>);
@@ -15,7 +16,7 @@ type Message = (String, Sender<()>);
 static WRITER: LazyLock<Sender<Message>> = LazyLock::new(|| {
     let (lines, queue) = channel::<Message>();
     // If the thread does not start, `queue` is dropped, and `warn` writes itself.
-    let _ = thread::Builder::new().spawn(move || {
+    let _ = start_thread("redlock-write", move || {
         for (line, written) in queue {
             write(&line);
             let _ = written.send(());

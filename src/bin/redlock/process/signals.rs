@@ -42,7 +42,8 @@ impl Signals {
         Signals(handled.chain(always).map(|&kind| (kind, handle(kind))).collect())
     }
 
-    /// Returns the signals that this process has got before the call.
+    /// Returns the signals that this process has got before the call. For [`INTERRUPTING`] ones, this is
+    /// certain as long as each other thread comes from [`redlock_quorum::internal::start_thread`].
     pub(crate) async fn pending(&mut self) -> Vec<Signal> {
         poll_system().await;
         std::iter::from_fn(|| self.next().now_or_never()).collect()

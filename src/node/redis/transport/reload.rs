@@ -4,7 +4,6 @@
 //! it for long: the last good ones stay in use.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -13,6 +12,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::config::certificates::Certificates;
 use crate::protocol::text::SettingsError;
+use crate::system::calls::start_thread;
 
 /// How long connections wait for one read. A slower read continues, and serves later connections.
 const MAX_WAIT: Duration = Duration::from_millis(100);
@@ -85,7 +85,7 @@ impl Reloader {
         }
         let reloader = self.clone();
         let read = move || reloader.finish_read(reloader.read());
-        if let Err(error) = thread::Builder::new().name("redlock-connect".to_owned()).spawn(read) {
+        if let Err(error) = start_thread("redlock-connect", read) {
             self.finish_read(Err(format!("no thread can read it: {error}")));
         }
         now
