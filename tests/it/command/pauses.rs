@@ -6,6 +6,7 @@ use futures::future::join_all;
 use harness::{Cluster, until};
 use rustix::process::Signal;
 
+use super::has_state;
 use super::processes::Holder;
 
 /// The worker shows when the watchdog acts.
@@ -18,6 +19,9 @@ async fn paused_job(cluster: &Cluster, script: &str, after_renewal: bool) -> Hol
         let expiry = async || cluster.servers[0].type_in::<i64>("PEXPIRETIME redlock:once:job:1").await;
         let first = expiry().await;
         until("a renewal", async || expiry().await > first).await;
+        // The server has sent its reply by the time it answers again.
+        expiry().await;
+        until("the command has read the reply, and sleeps", async || has_state(holder.id(), 'S')).await;
     }
     holder.signal(Signal::STOP);
     holder

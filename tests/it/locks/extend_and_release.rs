@@ -200,6 +200,8 @@ impl Scene {
                 promptly(guard.extend(LONG_TTL)).await.expect("a majority has the key");
                 let all = self.cluster.servers.len();
                 until("the key on all nodes again", async || self.cluster.ours().await.len() == all).await;
+                // Until a majority has confirmed the lock again, the holder counts those keys as missing.
+                promptly(guard.extend(LONG_TTL)).await.expect("all nodes have the key");
                 self.lose_on(all - self.minority..all).await;
             }
             State::ForeignOnAMinority => self.cluster.take(minority, KEY).await,
