@@ -32,6 +32,8 @@ async fn lock_that_loses_random_keys_is_repaired_by_extend() {
         // The validity ends at this time or later.
         end = asked.after(remaining);
         until_key_on_nodes(&cluster, 3).await;
+        // Until a majority has confirmed the lock again, the holder counts that key as missing.
+        promptly(guard.extend(LONG_TTL)).await.expect("all nodes have the key");
     }
     released(guard).await.expect("the lock was held");
     cluster.assert_nothing_left().await;
