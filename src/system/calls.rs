@@ -32,7 +32,7 @@ pub(crate) async fn on_thread<T: Send + 'static>(
 /// With the feature `cli`, it gets no signal that asks for a stop. When the command asks whether it has got
 /// one, a handler on another thread may not have run yet. It would then take a stopped step for a daemon, or
 /// record a stopped job.
-pub fn start_thread(name: &str, calls: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub(crate) fn start_thread(name: &str, calls: impl FnOnce() + Send + 'static) -> io::Result<()> {
     #[cfg(all(unix, feature = "cli"))]
     let _unblock = {
         use nix::sys::signal::{SigSet, SigmaskHow, Signal};
