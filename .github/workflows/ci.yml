@@ -10,18 +10,19 @@ on:
 permissions:
   contents: read
 
+env:
+  RUSTUP_TOOLCHAIN: 1.100.1 # warnings are errors, and each version of Rust adds some
+
 jobs:
-  # Formatting, lints, each feature alone, documentation, the oldest Rust, and all tests.
+  # Formatting, lints, each feature alone, documentation, and all tests.
   check:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    env:
-      RUSTUP_TOOLCHAIN: 1.95.0 # warnings are errors, and each version of Rust adds some
     steps:
       - uses: actions/checkout@v6
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       - uses: mamba-org/setup-micromamba@v3 # the scripts install the servers and tools with it
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run
 
   # Only root can create the network and PID namespaces that some tests need, so the job `check` skips these tests.
@@ -31,11 +32,12 @@ jobs:
     timeout-minutes: 40
     steps:
       - uses: actions/checkout@v6
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       - uses: mamba-org/setup-micromamba@v3
       - name: Run the tests, and fail if one is skipped
         shell: bash # with pipefail
         run: |
-          sudo env "HOME=$HOME" "PATH=$PATH" tests/run | tee "$RUNNER_TEMP/tests.log"
+          sudo env "HOME=$HOME" "PATH=$PATH" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" tests/run | tee "$RUNNER_TEMP/tests.log"
           if grep '^skipped' "$RUNNER_TEMP/tests.log"; then exit 1; fi
 
   # Ends with histories from new seeds. The log says how to replay each finding.
@@ -45,6 +47,7 @@ jobs:
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v6
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       - uses: mamba-org/setup-micromamba@v3
       - run: tests/run --all
 
@@ -57,6 +60,7 @@ jobs:
       REDLOCK_TEST_IMAGE: official # a failed pull is an error, and not a reason for the stand-in
     steps:
       - uses: actions/checkout@v6
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       - run: .ci/check compose
 
   # Only compiles. The command `redlock` and the tests need a Unix system, so Windows gets only the library.
@@ -73,6 +77,7 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v6
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       - run: cargo check --locked ${{ matrix.arguments }}
 
   # Also every night, because vulnerabilities are found in old versions.
@@ -81,6 +86,7 @@ jobs:
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v6
+      - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-deny

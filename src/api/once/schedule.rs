@@ -7,7 +7,6 @@
 //! silence after its correction.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -260,7 +259,7 @@ impl Schedule {
         Ok(())
     }
 
-    async fn report_missed_periods(&self) -> Infallible {
+    async fn report_missed_periods(&self) -> ! {
         // The record of a period can be as old as its start.
         let periods_per_record = self.periods_in(self.job.slot.lifetime(None).ttl().as_duration());
         let mut next = self.present_period();

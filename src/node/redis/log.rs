@@ -1,7 +1,6 @@
 //! Logs the status of a node when it changes, and keeps its metrics current. A reconnect to the same server
 //! repeats no warning.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -89,7 +88,7 @@ impl NodeLog {
     }
 
     /// Follows a connected node through `wait`, and through each later wait after a loss of keys.
-    pub(super) async fn voting(&mut self, node: &NodeContext, wait: Option<&Wait>) -> Infallible {
+    pub(super) async fn voting(&mut self, node: &NodeContext, wait: Option<&Wait>) -> ! {
         let name = node.target.name();
         let mut voters = node.all.voters.subscribe();
         loop {

@@ -63,13 +63,13 @@ async fn rolling_restart_loses_none_of_a_thousand_locks() {
     let (ours, theirs) = (client(&cluster).await, client(&cluster).await);
     all_vote(&ours).await;
     let guards = a_thousand(&ours).await;
-    for node in 0..3 {
-        cluster.servers[node].kill();
+    for (node, server) in cluster.servers.iter_mut().enumerate() {
+        server.kill();
         // Longer than the ttl, so that every valid lock has been extended by the other two nodes.
         sleep(TTL + TTL / 4).await;
         assert_all_held(&guards, "while a node is gone");
-        cluster.servers[node].restart_empty().await;
-        has_all_keys(&cluster.servers[node], &guards).await;
+        server.restart_empty().await;
+        has_all_keys(server, &guards).await;
         all_vote(&ours).await;
         all_vote(&theirs).await;
         assert_all_held(&guards, "while a node came back");
