@@ -83,7 +83,7 @@ async fn measure(name: &str, nodes: &str, proxies: Vec<&Proxy>) -> String {
 
 /// Prints what each client costs one server. They all stay connected.
 async fn many_clients() {
-    let server = Server::start().await;
+    let server = Server::start_new(&[]).await;
     let client = async || {
         let redlock = Redlock::connect(server.address()).await.expect("the server replies");
         redlock.mutex("job").run(async |_| ()).await.expect("free");

@@ -45,7 +45,7 @@ fn in_new_runtime(measurement: impl Future) {
 
 /// Measures what one held lock costs, without the cost of an idle connection.
 async fn measure_idle_lock(count: usize) {
-    let servers = Servers::start(count);
+    let servers = Servers::start_new(count, &[]);
     let redlock = connect(&servers).await;
     let mut costs = Vec::new();
     for is_held in [false, true] {
@@ -69,8 +69,8 @@ async fn measure_idle_lock(count: usize) {
 /// Acquires locks, holds them for a while, and prints the CPU time of this process. Then holds them through a fault.
 async fn measure_locks(count: usize, fault: Fault) {
     let mut servers = match fault {
-        Fault::Reconnect => Servers::start(1),
-        Fault::Restart => Servers::start(3),
+        Fault::Reconnect => Servers::start_new(1, &[]),
+        Fault::Restart => Servers::start_new(3, &[]),
     };
     let redlock = connect(&servers).await;
     let (start, mut guards): (_, Vec<Guard>) = (Instant::now(), Vec::new());

@@ -35,9 +35,9 @@ async fn main() {
         }
         println!("3 in-memory nodes, {}: {} locks/s", in_words(callers), median(&mut rates));
     }
-    compare_with_redis_crate(&Servers::start(1).addresses[0]).await;
-    compare_readers_with_mutexes(&Servers::start(1).addresses[0]).await;
-    delays::measure(&Servers::start(3)).await;
+    compare_with_redis_crate(&Servers::start_new(1, &[]).addresses[0]).await;
+    compare_readers_with_mutexes(&Servers::start_new(1, &[]).addresses[0]).await;
+    delays::measure(&Servers::start_new(3, &[])).await;
 }
 
 async fn compare_with_redis_crate(address: &str) {

@@ -34,7 +34,7 @@ fn main() {
     println!("| row | locks/s | with `own_thread(false)` | ratio (range) | sleeps of threads per lock |");
     println!("|---|--:|--:|--:|--:|");
     for count in [1, 3] {
-        let servers = Servers::start(count);
+        let servers = Servers::start_new(count, &[]);
         let distant: Vec<_> =
             servers.addresses.iter().map(|address| proxies.block_on(distant(address))).collect();
         let distant_nodes = distant.iter().map(Proxy::address).collect::<Vec<_>>().join(",");

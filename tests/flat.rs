@@ -6,9 +6,9 @@ use std::alloc::System;
 use std::time::Duration;
 
 use futures::future::join_all;
-use harness::{Cluster, PROMPT, alone_in_process, soon, until, until_all_have_answered};
+use harness::pausable::runtime_of;
+use harness::{Cluster, PROMPT, alone_in_process, memory_nodes, soon, until, until_all_have_answered};
 use redlock_quorum::Redlock;
-use redlock_quorum::testing::MemoryNodes;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::runtime::Handle;
 
@@ -34,15 +34,14 @@ fn heap_bytes() -> usize {
 async fn client_after_ten_thousand_locks_uses_no_more_memory() {
     let _alone = alone_in_process().await;
     let cluster = Cluster::start(NODES).await;
-    // The tasks of the client are counted in this runtime.
-    let redlock = cluster.builder().own_thread(false).connect().await.expect("reachable");
+    let redlock = cluster.redlock().await;
     acquire_and_release(&redlock, 0..WARM_UP).await;
-    nothing_but_the_client_lives(&cluster).await;
+    nothing_but_the_client_lives(&redlock, &cluster).await;
     let before = heap_bytes();
 
     acquire_and_release(&redlock, WARM_UP..PAIRS).await;
     cluster.assert_nothing_left().await;
-    nothing_but_the_client_lives(&cluster).await;
+    nothing_but_the_client_lives(&redlock, &cluster).await;
     let growth = heap_bytes().saturating_sub(before);
     println!("grew by {growth} bytes from {before}");
     assert!(growth < MAX_GROWTH, "{} bytes for each lock", growth / (PAIRS - WARM_UP));
@@ -64,7 +63,7 @@ async fn assert_flat(step: impl AsyncFn(String)) {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_in_memory_forget_expired_records() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     assert_flat(async |name| {
         let job = redlock.once("request").slot(name).remember(Duration::from_secs(1));
         let _ = job.run(|_lock| tokio::time::sleep(Duration::from_secs(1))).await.expect("an answer");
@@ -100,15 +99,16 @@ fn client_in_an_idle_runtime_collects_no_changes_of_elections() {
     });
 }
 
-/// Waits until only the client is left: one task for each node, the renewal task, and one connection to each server. The
-/// test itself needs another connection.
-async fn nothing_but_the_client_lives(cluster: &Cluster) {
+/// Waits until only the client is left, with its tasks and one connection to each server. The test itself needs another connection.
+async fn nothing_but_the_client_lives(redlock: &Redlock, cluster: &Cluster) {
     for server in &cluster.servers {
         let connections = async || server.info("clients", "connected_clients").await;
         until("one connection of the client, and this one", async || connections().await == "2").await;
     }
-    let tasks = || Handle::current().metrics().num_alive_tasks();
-    until("a task for each node and one for all", async || tasks() == NODES + 1).await;
+    let (its_own, callers) = (runtime_of(redlock).await.metrics(), Handle::current().metrics());
+    // One renews the locks, and one keeps the thread alive.
+    until("a task for each node, and two for all", async || its_own.num_alive_tasks() == NODES + 2).await;
+    until("at most the task that delays the exit", async || callers.num_alive_tasks() <= 1).await;
 }
 
 /// Uses another resource for each lock, like a real service.

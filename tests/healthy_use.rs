@@ -9,7 +9,7 @@ use std::io::Write;
 use std::sync::Mutex;
 
 use futures::future::try_join_all;
-use harness::{Cluster, KeyOnNode, PROMPT, promptly, until};
+use harness::{Cluster, DEFAULT_TTL, KeyOnNode, PROMPT, promptly, until};
 use redlock_quorum::{AnyLock, Guard, Once, Redlock, RedlockBuilder};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -198,8 +198,9 @@ fn assert_env_logger_hears_only_problems(nodes: &str) {
 #[test]
 fn healthy_use_logs_no_warning() {
     let servers = Runtime::new().expect("a runtime");
-    let [server, clusters @ ..] = [1, 1, 3].map(|count| servers.block_on(Cluster::start(count)));
-    // `connect` warns while it waits for a new server.
+    let [server, clusters @ ..] =
+        [1, 1, 3].map(|count| servers.block_on(Cluster::start_for(count, DEFAULT_TTL)));
+    // `connect` warns while it waits for a server that the harness could not age.
     let youngest = &clusters[1].servers[2];
     let uptime = async || youngest.info("server", "uptime_in_seconds").await.parse::<u32>().expect("seconds");
     servers.block_on(until("the servers can vote", async || uptime().await > 12));

@@ -338,7 +338,7 @@ mod tests {
     use crate::testing::MemoryNodes;
 
     fn queues() -> (Arc<Queues<()>>, Key) {
-        (Queues::new(&MemoryNodes::new(1).redlock().client.context), Key::of_lock("", b"a"))
+        (Queues::new(&MemoryNodes::seeded(1, 1).redlock().client.context), Key::of_lock("", b"a"))
     }
 
     /// Polls once. Returns `None` while the caller has to wait.

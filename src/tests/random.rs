@@ -39,6 +39,6 @@ pub(crate) fn check<S: Strategy>(
 pub(crate) fn seed() -> u64 {
     match std::env::var("REDLOCK_TEST_SEED") {
         Ok(seed) => seed.parse().expect("REDLOCK_TEST_SEED is a whole number"),
-        Err(_) => rand::random(),
+        Err(_) => 1,
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::{advance, sleep, timeout};
 use crate::testing::MemoryNodes;
 use crate::tests::pauses::{self, draw, pause};
 use crate::tests::random;
-use crate::{AcquireError, AnyLock, Redlock, Renewal, RestartProtection};
+use crate::{AcquireError, AnyLock, Redlock, Renewal};
 
 /// Repeats `trial` for two seconds, and until it has once returned `true`: it has reached the situation that
 /// it is for.
@@ -253,8 +253,7 @@ fn guards_dropped_while_their_runtime_ends_leave_no_key() {
     stress(move || {
         let runtime = runtime();
         // A client from the harness would be of another copy of this crate, without the pauses.
-        let builder =
-            Redlock::builder().nodes(cluster.addresses()).restart_protection(RestartProtection::Off);
+        let builder = Redlock::builder().nodes(cluster.addresses());
         let redlock = runtime.block_on(builder.ttl(LONG_TTL).max_ttl(LONG_TTL).connect()).expect("a server");
         let barrier = Barrier::new(4);
         let guards = ["a", "b", "c"].map(|name| {

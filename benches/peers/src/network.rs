@@ -70,7 +70,7 @@ pub struct Network {
 
 impl Network {
     pub fn start(servers: usize, persistence: Persistence) -> Result<Self> {
-        let servers = Servers::start_with(vec![persistence.server_arguments(); servers]);
+        let servers = Servers::start_new(servers, &persistence.server_arguments());
         let mut proxies = Vec::new();
         for address in &servers.addresses {
             proxies.push(Proxy::before(address.parse()?)?);

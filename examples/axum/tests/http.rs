@@ -139,7 +139,7 @@ fn work_beyond_the_drain_time_is_aborted_and_keeps_its_lock() {
 
 #[test]
 fn request_before_nodes_can_vote_says_when_to_retry() {
-    let servers = Servers::start_on_disk(3);
+    let servers = Servers::start_new(3, &[]);
     let nodes = servers.nodes();
     let service = Service::start(command().env("REDLOCK_NODES", &*nodes));
     let answer = service.charge("alice", "amount=5&takes_ms=0").answer();

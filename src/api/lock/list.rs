@@ -232,7 +232,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn endless_scan_of_a_majority_times_out() {
-        let started = MemoryNodes::new(1).group.start(&Default::default(), Arc::new(ActiveClaims::default()));
+        let started =
+            MemoryNodes::seeded(1, 1).group.start(&Default::default(), Arc::new(ActiveClaims::default()));
         let Started { environment, config, .. } = started.expect("valid settings");
         let context =
             ClientContext::new(Environment { nodes: Box::new([Arc::new(EndlessScan)]), ..environment });

@@ -46,7 +46,7 @@ impl Backend for Settable<Arc<dyn Backend>> {
 /// The records have expired when the clock reaches their periods again.
 #[tokio::test(start_paused = true)]
 async fn clock_that_is_set_back_neither_stops_the_job_nor_repeats_a_period() {
-    let (nodes, origin) = (MemoryNodes::new(1), Arc::new(AtomicU64::new(100)));
+    let (nodes, origin) = (MemoryNodes::seeded(1, 1), Arc::new(AtomicU64::new(100)));
     let backend: Arc<dyn Backend> = nodes.group.clone();
     let builder = RedlockBuilder::with_backend(Arc::new(Settable(backend, origin.clone())));
     let job = builder.connect_lazy().expect("valid settings").once("report").every(HOUR);

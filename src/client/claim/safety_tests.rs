@@ -75,7 +75,7 @@ impl Node for Filter<Arc<dyn Node>> {
     }
 }
 
-fn filtered(
+pub(super) fn filtered(
     nodes: &MemoryNodes,
     hangs: impl Fn(&Command) -> bool + Send + Sync + RefUnwindSafe + 'static,
 ) -> RedlockBuilder {
@@ -96,7 +96,7 @@ fn is_release_of(command: &Command, name: &str) -> bool {
 async fn handle_is_invalid_before_its_release_is_sent() {
     static HOLDER: OnceLock<Arc<ActiveClaim>> = OnceLock::new();
     static IS_INVALID: AtomicBool = AtomicBool::new(false);
-    let builder = filtered(&MemoryNodes::new(1), |_| {
+    let builder = filtered(&MemoryNodes::seeded(1, 1), |_| {
         if let Some(holder) = HOLDER.get() {
             // `is_valid` would wait for the state of the claim, which is locked here.
             let valid_until = holder.valid_until.load(Ordering::Acquire);
@@ -113,7 +113,7 @@ async fn handle_is_invalid_before_its_release_is_sent() {
 /// The process may end after the release.
 #[tokio::test(start_paused = true)]
 async fn release_of_a_writer_waits_for_its_gate() {
-    let builder = filtered(&MemoryNodes::new(1), |command| is_release_of(command, "redlock:rwlock:a"));
+    let builder = filtered(&MemoryNodes::seeded(1, 1), |command| is_release_of(command, "redlock:rwlock:a"));
     let guard = builder.connect_lazy().expect("valid").rwlock("a").write().acquire().await.expect("free");
     assert!(timeout(MOMENT, guard.release()).await.is_err());
 }
@@ -121,7 +121,7 @@ async fn release_of_a_writer_waits_for_its_gate() {
 #[test]
 fn exit_with_an_own_thread_waits_for_gates_and_unused_locks() {
     for hanging in ["redlock:rwlock:a", "redlock:b"] {
-        let nodes = MemoryNodes::new(1);
+        let nodes = MemoryNodes::seeded(1, 1);
         let builder = filtered(&nodes, move |command| is_release_of(command, hanging)).own_thread(true);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         let redlock = runtime.block_on(builder.connect()).expect("valid");
@@ -138,7 +138,7 @@ fn exit_with_an_own_thread_waits_for_gates_and_unused_locks() {
 #[test]
 fn busy_own_thread_does_not_shorten_the_wait_for_a_roll_back() {
     static HANGS: AtomicBool = AtomicBool::new(false);
-    let builder = filtered(&MemoryNodes::new(1), |_| HANGS.load(Ordering::Acquire)).own_thread(true);
+    let builder = filtered(&MemoryNodes::seeded(1, 1), |_| HANGS.load(Ordering::Acquire)).own_thread(true);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let redlock = runtime.block_on(builder.connect()).expect("valid");
     let earlier = runtime.block_on(redlock.mutex("a").acquire()).expect("free").handle().first;
@@ -156,7 +156,7 @@ fn busy_own_thread_does_not_shorten_the_wait_for_a_roll_back() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_node_is_no_part_of_the_quorum_of_a_release() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = MemoryNodes::seeded(3, 1);
     let guard = nodes.redlock().mutex("a").acquire().await.expect("free");
     let claim = guard.handle().first;
     nodes.stop(0);
@@ -171,7 +171,7 @@ async fn failed_node_is_no_part_of_the_quorum_of_a_release() {
 
 #[tokio::test(start_paused = true)]
 async fn drop_behind_an_overdue_release_lets_the_nodes_write() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = MemoryNodes::seeded(1, 1);
     let guard = nodes.redlock().mutex("a").acquire().await.expect("free");
     let claim = guard.handle().first;
     nodes.stall(0);
@@ -185,7 +185,7 @@ async fn drop_behind_an_overdue_release_lets_the_nodes_write() {
 #[tokio::test(start_paused = true)]
 async fn call_that_races_with_a_shutdown_keeps_no_lock() {
     for has_asked in [false, true] {
-        let nodes = MemoryNodes::new(1);
+        let nodes = MemoryNodes::seeded(1, 1);
         nodes.delay(0, MOMENT);
         let redlock = nodes.redlock();
         let mut call = pin!(mutex::try_acquire(Call::trying(&redlock.mutex("a").request).expect("valid")));
@@ -201,7 +201,7 @@ async fn call_that_races_with_a_shutdown_keeps_no_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn lock_that_is_lost_before_it_gets_its_gate_releases_it() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = MemoryNodes::seeded(1, 1);
     let redlock = nodes.redlock();
     let gate = redlock.mutex("gate").acquire().await.expect("free");
     let writer = redlock.mutex("a").acquire().await.expect("free");

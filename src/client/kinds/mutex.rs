@@ -224,7 +224,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hand_off_to_a_dropped_caller_notifies_another_client() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = MemoryNodes::seeded(3, 1);
         let (ours, theirs) = (nodes.redlock().mutex("a"), nodes.redlock().mutex("a"));
         let guard = ours.acquire().await.expect("free");
         let mut next = Box::pin(ours.acquire());
@@ -245,7 +245,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn other_client_waits_for_two_long_jobs_of_a_busy_client() {
         const JOB: Duration = Duration::from_secs(60);
-        let nodes = MemoryNodes::new(3);
+        let nodes = MemoryNodes::seeded(3, 1);
         let (busy, lone) =
             (nodes.redlock().mutex("a").wait_forever(), nodes.redlock().mutex("a").wait_forever());
         let job = async || {
@@ -267,7 +267,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wait_in_the_local_queue_ends_in_time() {
         const WAIT: Duration = Duration::from_millis(300);
-        let mutex = MemoryNodes::new(3).redlock().mutex("a");
+        let mutex = MemoryNodes::seeded(3, 1).redlock().mutex("a");
         let guard = mutex.acquire().await.expect("free");
         // The first caller in the queue has the longer timeout.
         let start = tokio::time::Instant::now();
@@ -286,7 +286,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn finished_waiters_are_removed_from_the_router() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = MemoryNodes::seeded(3, 1);
         let (holder, other) = (nodes.redlock().mutex("a"), nodes.redlock().mutex("a"));
         let waiting_claims = || lock(&other.request.client.claims.waiting).len();
         for ending in ["given up", "dropped", "won"] {
@@ -316,7 +316,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn short_locks_do_not_wake_the_renewal_task_each_time() {
-        let mutex = MemoryNodes::new(3).redlock().mutex("a");
+        let mutex = MemoryNodes::seeded(3, 1).redlock().mutex("a");
         let renewals = &mutex.request.client.claims.held;
         all_run().await;
         let mut looks = std::collections::BTreeSet::new();

@@ -68,9 +68,10 @@ fn server_deletes_keys_at_most_a_millisecond_early() {
         let server = Server::start_with_clock(&clock).await;
         server.type_in::<()>("SET short v PX 5").await;
         server.type_in::<()>("SET long v PX 10").await;
+        let keys: u64 = server.type_in("DBSIZE").await;
         clock.advance(Duration::from_millis(9));
         // `DBSIZE` counts expired keys until the background task deletes them.
-        until("the short key is deleted", async || server.type_in::<u64>("DBSIZE").await < 2).await;
+        until("the short key is deleted", async || server.type_in::<u64>("DBSIZE").await < keys).await;
         assert_eq!(server.value("long").await.as_deref(), Some("v"));
     });
 }

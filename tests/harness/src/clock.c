@@ -37,6 +37,15 @@ struct file {
 
 static const volatile struct file *told;
 
+typedef int reads_clock(clockid_t, struct timespec *);
+
+static int ask_the_kernel(clockid_t clock, struct timespec *time) {
+    return syscall(SYS_clock_gettime, clock, time);
+}
+
+/* The constructor replaces this by the function of the C library, which needs no system call. */
+static reads_clock *read_clock = ask_the_kernel;
+
 __attribute__((constructor)) static void open_the_file(void) {
     const char *path = getenv("TEST_CLOCK");
     int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
@@ -45,11 +54,12 @@ __attribute__((constructor)) static void open_the_file(void) {
         abort();
     close(file);
     told = mapped;
+    read_clock = (reads_clock *)dlsym(RTLD_NEXT, "clock_gettime");
 }
 
 static int64_t shown_now(void) {
     struct timespec time;
-    syscall(SYS_clock_gettime, CLOCK_REALTIME, &time);
+    read_clock(CLOCK_REALTIME, &time);
     int64_t real = time.tv_sec * SECOND + time.tv_nsec;
     if (!told)
         return real;
@@ -66,7 +76,7 @@ static int64_t shown_now(void) {
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     if (clock != CLOCK_REALTIME && clock != CLOCK_REALTIME_COARSE)
-        return syscall(SYS_clock_gettime, clock, time);
+        return read_clock(clock, time);
     int64_t now = shown_now();
     *time = (struct timespec){now / SECOND, now % SECOND};
     return 0;

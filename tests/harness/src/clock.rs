@@ -50,14 +50,27 @@ impl Clock {
     /// Returns a stopped clock that shows the current millisecond. If this machine does not support such clocks, prints the
     /// reason and returns `None`.
     pub fn stopped() -> Option<Self> {
+        let real = real_now();
+        Clock::along(Line { real, shown: real - real % 1_000_000, rate: 0 })
+    }
+
+    /// Like [`stopped`](Self::stopped), for a clock that runs exactly this far behind that of the machine.
+    pub fn behind(by: Duration) -> Option<Self> {
+        let real = real_now();
+        Clock::along(Line { real, shown: real - nanos(by), rate: TRUE_RATE })
+    }
+
+    pub fn is_supported() -> bool {
+        LIBRARY.is_ok()
+    }
+
+    fn along(line: Line) -> Option<Self> {
         if let Err(reason) = &*LIBRARY {
             println!("a server's clock cannot be set here: {reason}");
             return None;
         }
         let path = temporary_path();
         let file = File::create_new(&path).expect("a temporary file");
-        let real = real_now();
-        let line = Line { real, shown: real - real % 1_000_000, rate: 0 };
         let clock = Clock { path, file, told: Mutex::new(Told { count: 0, line }) };
         // Write both slots, so that the file has its full length.
         clock.tell(line);

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::age::NAMESPACE;
 use super::process::free_port;
 use super::proxy::{Direction, Proxy};
-use super::{PROMPT, Server, until, until_within};
+use super::{LONG_TTL, PROMPT, Server, until, until_within};
 
 /// The number of hash slots.
 pub const SLOTS: usize = 16_384;
@@ -48,16 +49,35 @@ async fn start_member(node_timeout: Duration, more: String) -> Server {
     .await
 }
 
+impl Server {
+    /// Makes this member the only master of its cluster, and ages it. `cluster` is its name for the command `CLUSTER`.
+    pub async fn take_all_slots(&self, cluster: &str) {
+        self.type_in::<()>(&format!("{cluster} ADDSLOTSRANGE 0 {}", SLOTS - 1)).await;
+        let info = format!("{cluster} INFO");
+        until("a complete cluster", async || {
+            self.type_in::<String>(&info).await.contains("cluster_state:ok")
+        })
+        .await;
+        self.age(&format!("{{redlock}}{NAMESPACE}"), LONG_TTL).await;
+    }
+}
+
 impl RedisCluster {
-    /// Starts all servers, and waits until the cluster can replace its masters. It replaces one that does not answer for
-    /// `node_timeout`.
+    /// Starts [aged](crate::age) servers, and waits until the cluster can replace its masters. It replaces one
+    /// that does not answer for `node_timeout`.
     pub async fn start(masters: usize, node_timeout: Duration) -> Self {
+        RedisCluster::start_unused(masters, node_timeout).await.aged_for(LONG_TTL).await
+    }
+
+    /// Like [`start`](Self::start), but the servers have no keys.
+    pub async fn start_unused(masters: usize, node_timeout: Duration) -> Self {
         RedisCluster::start_behind(Vec::new(), masters, node_timeout, Division::Even).await
     }
 
     /// Like [`start`](Self::start), but the slots are divided into more than 3000 ranges.
     pub async fn start_fragmented(masters: usize, node_timeout: Duration) -> Self {
-        RedisCluster::start_behind(Vec::new(), masters, node_timeout, Division::Alternating).await
+        let cluster = RedisCluster::start_behind(Vec::new(), masters, node_timeout, Division::Alternating);
+        cluster.await.aged_for(LONG_TTL).await
     }
 
     /// Like [`start`](Self::start), on a network that a test can cut in two.
@@ -66,7 +86,10 @@ impl RedisCluster {
         for _ in 0..2 * masters {
             proxies.push([Proxy::before(0).await, Proxy::before(0).await]);
         }
-        RedisCluster::start_behind(proxies, masters, node_timeout, Division::Even).await
+        RedisCluster::start_behind(proxies, masters, node_timeout, Division::Even)
+            .await
+            .aged_for(LONG_TTL)
+            .await
     }
 
     async fn start_behind(
@@ -102,6 +125,19 @@ impl RedisCluster {
         }
         cluster.is_complete().await;
         cluster
+    }
+
+    /// Calls [`Server::age`] for each vote that an address with the default hash tag can have.
+    pub async fn aged_for(self, max_ttl: Duration) -> Self {
+        for tag in ["{redlock}", "{redlock1}", "{redlock2}", "{redlock3}"] {
+            for master in &self.masters {
+                // The other masters reply `MOVED`.
+                if master.try_ask::<()>(redis::cmd("EXISTS").arg(tag)).await.is_ok() {
+                    master.age(&format!("{tag}{NAMESPACE}"), max_ttl).await;
+                }
+            }
+        }
+        self
     }
 
     async fn divide_slots(&self, division: Division) {

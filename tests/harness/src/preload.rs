@@ -1,20 +1,25 @@
 //! Compiles a library that replaces functions of the C library in a child process, with `LD_PRELOAD`.
 
 use std::ffi::OsString;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Returns the path of the library, or why this machine cannot have one. Replaces the file of earlier processes, so call it only once
-/// in each process.
+/// Returns the path of the library, or why this machine cannot have one. Each test is a process, so the file is kept for later ones.
+/// Call it only once in each process.
 pub fn compile(name: &str, source: &[u8]) -> Result<PathBuf, String> {
     if cfg!(not(target_os = "linux")) {
         return Err("only Linux has LD_PRELOAD".to_owned());
     }
     let program = std::env::current_exe().expect("the path of this program");
     let folder = program.parent().expect("a folder in `target`");
-    let (fresh, library) =
-        (folder.join(format!("{name}-{}.so", std::process::id())), folder.join(format!("{name}.so")));
+    let version = BuildHasherDefault::<DefaultHasher>::new().hash_one(source);
+    let library = folder.join(format!("{name}-{version:x}.so"));
+    if library.exists() {
+        return Ok(library);
+    }
+    let fresh = library.with_extension(std::process::id().to_string());
     let mut compile = Command::new("cc");
     compile.args(["-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&fresh);
     compile.args(["-x", "c", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());

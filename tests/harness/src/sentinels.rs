@@ -8,9 +8,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use redis::{FromRedisValue, RedisResult};
 
+use super::age::UPTIME;
+use super::clock::Clock;
 use super::process::{Directory, Process, free_port, program};
 use super::proxy::Proxy;
-use super::{POLL, PROMPT, Server, ask_at, typed, until, until_within};
+use super::{POLL, PROMPT, Server, ask_at, is_redis_6, typed, until, until_within};
 
 /// The name of the master.
 pub const MASTER: &str = "mymaster";
@@ -166,7 +168,7 @@ impl DividedNetwork {
 }
 
 impl Sentinel {
-    /// Starts a Sentinel with more arguments, which can contain its port and files in its directory.
+    /// Starts an [aged](crate::age) Sentinel with more arguments, which can contain its port and files in its directory.
     pub async fn start(
         master: &Server,
         quorum: usize,
@@ -184,10 +186,14 @@ impl Sentinel {
     pub async fn start_with(settings: &[String], more: impl Fn(&Path, u16) -> Vec<String>) -> Self {
         // Another process may take the port first.
         for _ in 0..20 {
-            let mut sentinel = Sentinel::spawn(settings, &more);
+            let clock = Clock::behind(UPTIME);
+            let mut sentinel = Sentinel::spawn(settings, &more, clock.as_ref());
             while !sentinel.process.has_ended() {
                 // It opens its port first. So an answer on the socket proves that no other process has the port.
                 if sentinel.type_in::<()>("PING").await.is_ok() {
+                    if let Some(clock) = &clock {
+                        sentinel.move_to_the_present(clock).await;
+                    }
                     return sentinel;
                 }
                 tokio::time::sleep(POLL).await;
@@ -196,7 +202,26 @@ impl Sentinel {
         panic!("no Sentinel starts with these arguments")
     }
 
-    fn spawn(settings: &[String], more: &impl Fn(&Path, u16) -> Vec<String>) -> Self {
+    /// Clients wait for `max_ttl` if a Sentinel has only just begun to name an old master.
+    ///
+    /// After a jump of its clock, a Sentinel does not act for 30 s. That keeps it from taking its last ping for unanswered, but
+    /// a moment is enough. Redis 6.2 cannot shorten this time.
+    async fn move_to_the_present(&self, clock: &Clock) {
+        let is_tilted = async || {
+            self.type_in::<String>("INFO sentinel").await.expect("a Sentinel").contains("sentinel_tilt:1")
+        };
+        let set_tilt_period = async |millis: u32| {
+            let result = self.type_in::<()>(&format!("SENTINEL DEBUG TILT-PERIOD {millis}")).await;
+            assert!(result.is_ok() || is_redis_6(), "{result:?}");
+        };
+        clock.advance(UPTIME);
+        until("the Sentinel notices the jump", is_tilted).await;
+        set_tilt_period(500).await;
+        until_within(PROMPT * 2, "the Sentinel acts again", async || !is_tilted().await).await;
+        set_tilt_period(30_000).await;
+    }
+
+    fn spawn(settings: &[String], more: &impl Fn(&Path, u16) -> Vec<String>, clock: Option<&Clock>) -> Self {
         let (directory, port) = (Directory::new(), free_port());
         let own = format!("port {port}\nbind 127.0.0.1\nunixsocket socket\nrequirepass guard\n");
         let file = directory.path().join("sentinel.conf");
@@ -204,6 +229,7 @@ impl Sentinel {
         let more = more(directory.path(), port);
         let mut command = Command::new(program(&more));
         command.arg(file).arg("--sentinel").args(more).current_dir(directory.path());
+        command.envs(clock.map(Clock::surroundings).unwrap_or_default().variables);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         Sentinel { port, process: Process::run(&mut command), directory }
     }

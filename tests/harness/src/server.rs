@@ -12,6 +12,10 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue};
 use tokio::net::TcpSocket;
 
+use super::LONG_TTL;
+use super::age::{NAMESPACE, UPTIME};
+use super::clock::Clock;
+use super::hosts::Host;
 use super::process::{self, Directory, Process, ServerEnvironment, free_port};
 
 /// Time limit for everything that must happen. It usually takes milliseconds, but a machine that does much other work can need
@@ -62,8 +66,11 @@ fn redis_version(arguments: &[String]) -> Option<(u32, u32)> {
 
 /// Since 8.12, Redis refuses a cluster bus without TLS by default. Other servers may not know the setting that allows it.
 fn protects_cluster_bus(arguments: &[String]) -> bool {
+    is_cluster_member(arguments) && redis_version(arguments).is_some_and(|version| version >= (8, 12))
+}
+
+fn is_cluster_member(arguments: &[String]) -> bool {
     arguments.iter().any(|argument| argument == "--cluster-enabled")
-        && redis_version(arguments).is_some_and(|version| version >= (8, 12))
 }
 
 /// Redis 6 always allows `DEBUG`, and can deny only whole commands.
@@ -95,7 +102,7 @@ enum Condition {
 }
 
 impl Server {
-    /// Starts a server and waits until it answers.
+    /// Starts an [aged](crate::age) server, and waits until it answers.
     pub async fn start() -> Self {
         Server::start_with(&[]).await
     }
@@ -108,7 +115,38 @@ impl Server {
 
     /// Starts a server with arguments that contain its port, or files in its directory.
     pub async fn start_in(arguments: impl Fn(&Path, u16) -> Vec<String>) -> Self {
-        Server::start_under(ServerEnvironment::default(), HERE, arguments).await
+        let server = Server::start_early(None, arguments).await;
+        // A member of a Redis Cluster accepts no key until it has slots.
+        if !is_cluster_member(&server.arguments) {
+            server.age(NAMESPACE, LONG_TTL).await;
+        }
+        server
+    }
+
+    /// Starts a server that is not aged. With the default settings, it can vote after `max_ttl`.
+    pub async fn start_new(arguments: &[&str]) -> Self {
+        Server::start_under(ServerEnvironment::default(), HERE, |_, _| owned(arguments)).await
+    }
+
+    /// Starts a server that reports a long uptime, but that no client has used.
+    pub async fn start_unused(arguments: &[&str]) -> Self {
+        Server::start_early(None, |_, _| owned(arguments)).await
+    }
+
+    pub(super) async fn start_early(
+        host: Option<&Host>,
+        arguments: impl Fn(&Path, u16) -> Vec<String>,
+    ) -> Self {
+        let clock = Clock::behind(UPTIME);
+        let mut surroundings = clock.as_ref().map(Clock::surroundings).unwrap_or_default();
+        surroundings.namespace = host.map(|host| host.name().to_owned());
+        let mut server = Server::start_under(surroundings, host.map_or(HERE, Host::address), arguments).await;
+        if let Some(clock) = clock {
+            clock.advance(UPTIME);
+        }
+        // The next process gets the clock of this machine.
+        server.surroundings.variables.clear();
+        server
     }
 
     pub(super) async fn start_under(
@@ -298,11 +336,6 @@ impl Server {
         self.type_in::<()>(&format!("SET {key} {value}")).await;
     }
 
-    /// Lets the default namespace look as if it had lost no key for years.
-    pub async fn write_old_witness(&self) {
-        self.ask::<()>(redis::cmd("SET").arg("redlock#witness").arg("0 0 old").arg("EX").arg(86_400)).await;
-    }
-
     pub async fn value(&self, key: &str) -> Option<String> {
         self.type_in(&format!("GET {key}")).await
     }
@@ -317,8 +350,15 @@ impl Server {
         u64::try_from(millis).ok().map(Duration::from_millis)
     }
 
-    pub async fn keys(&self) -> Vec<String> {
+    pub async fn all_keys(&self) -> Vec<String> {
         self.type_in("KEYS *").await
+    }
+
+    /// All keys except witnesses and markers, which stay when no lock is held.
+    pub async fn keys(&self) -> Vec<String> {
+        let mut keys = self.all_keys().await;
+        keys.retain(|key| !key.ends_with("#witness") && !key.ends_with("#node"));
+        keys
     }
 
     /// How often a command was called since the last `CONFIG RESETSTAT`, including refused calls.

@@ -223,11 +223,11 @@ impl fmt::Display for Counts {
     }
 }
 
-/// Returns `REDLOCK_TEST_SEED`, or a random seed, and prints it.
+/// Returns `REDLOCK_TEST_SEED`, or else a fixed seed, and prints it.
 pub fn seed() -> u64 {
     let seed = match std::env::var("REDLOCK_TEST_SEED") {
         Ok(seed) => seed.parse().expect("REDLOCK_TEST_SEED is a whole number"),
-        Err(_) => rand::random(),
+        Err(_) => 1,
     };
     println!("REDLOCK_TEST_SEED={seed}");
     seed

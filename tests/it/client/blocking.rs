@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, PROMPT, SHORT_TTL, UnlessHeld};
+use harness::{Cluster, PROMPT, SHORT_TTL, UnlessHeld, memory_nodes};
 use redlock_quorum::blocking::{AnyLock, Guard, Redlock};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Finished, LeaderChange, Once, Role, RunError, Skipped, Tried};
@@ -16,7 +16,7 @@ use crate::common::new_runtime;
 /// No thread runs a tokio runtime here.
 #[test]
 fn threads_without_tokio_lock_one_at_a_time() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let counter = std::sync::Mutex::new(0);
     thread::scope(|scope| {
@@ -55,14 +55,14 @@ async fn sleeping_thread_keeps_its_lock_and_a_drop_frees_it_at_once() {
 /// hang.
 #[tokio::test]
 async fn blocking_call_on_a_runtime_thread_works() {
-    let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("in-memory nodes");
+    let redlock = memory_nodes(1).builder().connect_blocking().expect("in-memory nodes");
     let token = redlock.fenced_mutex("job").acquire().expect("a lock").fencing_token();
     assert!(redlock.fenced_mutex("job").try_acquire().expect("free").fencing_token() > token);
 }
 
 #[test]
 fn run_reports_a_lock_that_was_lost_during_the_work() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let mutex = redlock.mutex("job");
     assert!(mutex.run(|guard| guard.is_valid()).expect("a lock"));
@@ -97,7 +97,7 @@ fn result_of_work_is_kept_if_the_lock_was_lost() {
 
 #[test]
 fn guard_of_a_thread_names_its_lock() {
-    let redlock = MemoryNodes::new(1).builder().holder("shop").connect_blocking().expect("in-memory nodes");
+    let redlock = memory_nodes(1).builder().holder("shop").connect_blocking().expect("in-memory nodes");
     let guard = redlock.mutex("job").metadata("nightly").acquire().expect("free");
     assert_eq!((&*guard.key(), &*guard.holder()), ("redlock:job", "shop"));
     assert_eq!(guard.metadata().as_deref(), Some("nightly"));
@@ -108,7 +108,7 @@ fn guard_of_a_thread_names_its_lock() {
 
 #[test]
 fn thread_runs_a_job_once() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let client = || nodes.builder().connect_blocking().expect("in-memory nodes");
     let (redlock, other) = (client(), client());
     let job = |redlock: &Redlock| redlock.once("migrate").slot("v42");
@@ -148,7 +148,7 @@ fn job_of_a_thread_returns_its_result_if_the_lock_was_lost() {
 
 #[test]
 fn thread_can_lock_several_resources() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let pair = redlock.mutex_all(["a", "b"]).acquire_timeout(PROMPT);
     let single = redlock.mutex("b");
@@ -160,7 +160,7 @@ fn thread_can_lock_several_resources() {
 
 #[test]
 fn threads_share_the_permits_of_a_semaphore() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let semaphore = redlock.semaphore("job", 2).acquire_timeout(PROMPT);
     let working = AtomicUsize::new(0);
@@ -183,14 +183,14 @@ fn threads_share_the_permits_of_a_semaphore() {
 
 #[test]
 fn invalid_setting_is_reported_by_its_name() {
-    let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("in-memory nodes");
+    let redlock = memory_nodes(1).builder().connect_blocking().expect("in-memory nodes");
     let error = redlock.mutex("job").ttl(Duration::ZERO).acquire().expect_err("invalid");
     assert!(error.to_string().starts_with("ttl is 0ns"), "{error}");
 }
 
 #[test]
 fn thread_leads_proclaims_and_resigns() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let election = || nodes.builder().connect_blocking().expect("in-memory nodes").election("a");
     let (ours, theirs) = (election().candidate("ours"), election());
     let mut observer = theirs.observe().expect("valid settings");
@@ -232,7 +232,7 @@ fn thread_that_loses_its_leadership_leads_again() {
 /// Guarantee: Time to stop
 #[test]
 fn thread_that_leads_during_a_shutdown_keeps_its_keys() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.builder().max_ttl(PROMPT).ttl(PROMPT).connect_blocking().expect("in-memory nodes");
     let led = redlock.election("a").run(|_| redlock.shutdown(Duration::ZERO));
     assert!(matches!(led, Err(AcquireError::Closed)), "{led:?}");
@@ -241,7 +241,7 @@ fn thread_that_leads_during_a_shutdown_keeps_its_keys() {
 
 #[test]
 fn one_function_of_a_thread_runs_under_any_kind_of_lock() {
-    let redlock = MemoryNodes::new(3).builder().connect_blocking().expect("in-memory nodes");
+    let redlock = memory_nodes(3).builder().connect_blocking().expect("in-memory nodes");
     let locks: [AnyLock; 4] = [
         redlock.mutex("a").into(),
         redlock.fenced_mutex("a").into(),
@@ -254,8 +254,7 @@ fn one_function_of_a_thread_runs_under_any_kind_of_lock() {
 
 #[test]
 fn guard_of_a_thread_reports_its_real_validity() {
-    let redlock =
-        MemoryNodes::new(1).builder().max_ttl(PROMPT * 4).connect_blocking().expect("in-memory nodes");
+    let redlock = memory_nodes(1).builder().max_ttl(PROMPT * 4).connect_blocking().expect("in-memory nodes");
     let guard = redlock.mutex("a").ttl(PROMPT).acquire().expect("free");
     assert!(guard.remaining() <= PROMPT);
     assert!(guard.ensure_valid_for(PROMPT * 3).is_err());
@@ -265,7 +264,7 @@ fn guard_of_a_thread_reports_its_real_validity() {
 
 #[test]
 fn calls_of_a_thread_fail_if_their_lock_is_gone() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let guard = redlock.mutex("a").acquire().expect("free");
     let fenced = redlock.fenced_mutex("b").acquire().expect("free");
@@ -283,7 +282,7 @@ fn calls_of_a_thread_fail_if_their_lock_is_gone() {
 /// Guarantee: Time to stop
 #[test]
 fn thread_is_told_to_stop_at_the_same_time_as_its_handle() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.builder().max_ttl(SHORT_TTL).connect_blocking().expect("in-memory nodes");
     let guard = redlock.mutex("a").acquire().expect("free");
     let leadership = redlock.election("b").campaign().expect("elected");
@@ -306,7 +305,7 @@ fn thread_is_told_to_stop_at_the_same_time_as_its_handle() {
 /// Guarantee: Time to stop
 #[test]
 fn thread_that_tries_to_lead_during_a_shutdown_keeps_its_keys() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.builder().max_ttl(PROMPT).ttl(PROMPT).connect_blocking().expect("in-memory nodes");
     let led = redlock.election("a").try_run(|_| redlock.shutdown(Duration::ZERO));
     assert!(matches!(led, Err(RunError::Lost(_))), "{led:?}");
@@ -317,7 +316,7 @@ fn thread_that_tries_to_lead_during_a_shutdown_keeps_its_keys() {
 #[test]
 fn drop_on_a_thread_waits_for_the_release() {
     const DELAY: Duration = Duration::from_millis(100);
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let leadership = redlock.election("a").campaign().expect("elected");
     let guard = redlock.mutex("b").acquire().expect("free");
@@ -333,7 +332,7 @@ fn drop_on_a_thread_waits_for_the_release() {
 #[test]
 fn job_of_a_thread_follows_its_settings() {
     const LIMIT: Duration = Duration::from_secs(8);
-    let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("in-memory nodes");
+    let redlock = memory_nodes(1).builder().connect_blocking().expect("in-memory nodes");
     let job = |slot| redlock.once("pay").slot(slot).at_most_once().no_overlap().hold_at_most(LIMIT);
     let failed = job("1").run(|lock| {
         assert!(lock.remaining() <= LIMIT + Duration::from_secs(1));

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 
 use futures::poll;
-use harness::UnlessHeld;
+use harness::{UnlessHeld, memory_nodes};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{Backoff, Guard, Mutex, Redlock};
 use tokio::time::sleep;
@@ -36,7 +36,7 @@ impl Situation {
     ];
 
     fn nodes(self) -> MemoryNodes {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         // Each answer arrives at its own time, so that futures are also dropped between two answers.
         (0..3).for_each(|node| nodes.delay(node, ms(1 + node as u64)));
         match self {
@@ -190,7 +190,7 @@ async fn acquire_dropped_at_any_poll_leaves_no_keys() {
     // Another client holds the lock for 35 ms. So the call goes through several phases: a denied attempt, an inspection, a wait,
     // and another inspection when the lock has expired.
     for polls in 0..40 {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let redlock = nodes.redlock();
         nodes.hold("a", ms(35));
         let mutex = redlock.mutex("a").backoff(Backoff::exponential(ms(1), ms(10)));

@@ -8,11 +8,12 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures::future::poll_fn;
+use harness::pausable::PausableClient;
 use harness::storm::seed;
-use harness::{Cluster, LONG_TTL, SHORT_TTL, promptly, until};
+use harness::{Cluster, LONG_TTL, promptly, renewed, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use redlock_quorum::{Backoff, Mutex};
+use redlock_quorum::{Backoff, Mutex, Renewal};
 
 use crate::common::acquired;
 use crate::common::backend::{Backend, on_both};
@@ -140,11 +141,9 @@ async fn client_dropped_right_after_the_guard_releases_the_lock() {
 async fn guard_outlives_its_client_and_is_renewed() {
     let cluster = Cluster::start(3).await;
     let redlock = cluster.redlock().await;
-    let guard = acquired(redlock.mutex("job").ttl(SHORT_TTL)).await;
+    let guard = acquired(redlock.mutex("job").renewal(Renewal::Every(Duration::from_secs(1)))).await;
     drop(redlock);
-    // The first ttl passes, and the lock is still renewed.
-    tokio::time::sleep(SHORT_TTL * 5 / 4).await;
-    assert!(guard.is_valid());
+    renewed(&guard).await;
     promptly(guard.release()).await.expect("the lock was held");
     cluster.assert_nothing_left().await;
 }
@@ -152,11 +151,10 @@ async fn guard_outlives_its_client_and_is_renewed() {
 #[tokio::test]
 async fn dropped_attempt_ignores_hold_at_least() {
     let cluster = Cluster::start(1).await;
-    // With its own thread, the client could win within the first poll.
-    let redlock = cluster.builder().own_thread(false).connect().await.expect("all nodes are reachable");
+    let redlock = PausableClient::connect(cluster.builder()).await;
     let mutex = redlock.mutex("nightly").hold_at_least(LONG_TTL);
     let mut attempt = Box::pin(mutex.acquire());
-    assert!(futures::poll!(&mut attempt).is_pending());
+    redlock.at_once(async { assert!(futures::poll!(&mut attempt).is_pending()) }).await;
     until("the key, before the caller knows it", async || !cluster.ours().await.is_empty()).await;
     drop(attempt);
     cluster.assert_nothing_left().await;

@@ -5,6 +5,7 @@
 use std::fmt::Debug;
 use std::thread;
 
+use harness::memory_nodes;
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, AnyLock, Redlock, RedlockBuilder, Renewal, RunError};
 
@@ -53,7 +54,7 @@ fn assert_table<C, T>(connect: fn(RedlockBuilder) -> C, kinds: &[Kind<C, T>], ve
         for (kind, create) in kinds {
             for (verb, call, result, left) in verbs {
                 scope.spawn(move || {
-                    let nodes = MemoryNodes::new(1);
+                    let nodes = memory_nodes(1);
                     let builder = nodes.builder().max_ttl(MINUTE).ttl(MINUTE).margin(secs(56));
                     let client = connect(builder.renewal(Renewal::Never));
                     let found = (call(create(&client)), left_on(&nodes));

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use futures::future::join_all;
-use harness::{SILENT, Server, UnlessHeld, promptly, renewed, until};
+use harness::{DEFAULT_TTL, SILENT, Server, UnlessHeld, promptly, renewed, until};
 use redlock_quorum::{
     LeaderChange, LockHandle, NodeConfig, Nodes, Redlock, RedlockBuilder, ReleaseError, Renewal, Tried,
 };
@@ -133,7 +133,7 @@ async fn release_returns_a_result_with_the_reason() -> Result<(), Box<dyn Error>
 
 #[tokio::test]
 async fn observer_reports_no_leader_and_continues() -> Result<(), Box<dyn Error>> {
-    let server = Server::start().await;
+    let server = Server::start_for(DEFAULT_TTL).await;
     let (redlock, other) = (connect(&server).await, connect(&server).await);
     let mut observer = other.election("scheduler").observe()?;
     assert_eq!(promptly(observer.changed()).await, LeaderChange::NoLeader);
@@ -202,7 +202,7 @@ async fn login_errors_say_what_to_do() {
 #[tokio::test]
 async fn each_first_try_works_on_new_servers() -> Result<(), Box<dyn Error>> {
     for nodes in [1, 3] {
-        let servers = join_all((0..nodes).map(|_| Server::start())).await;
+        let servers = join_all((0..nodes).map(|_| Server::start_new(&[]))).await;
         let builder = over(servers.iter().map(Server::address));
         let used = async {
             let redlock = builder.connect().await?;

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use harness::process::Directory;
-use harness::{Server, over, promptly};
-use redlock_quorum::testing::MemoryNodes;
+use harness::{Server, memory_nodes, over, promptly};
 use redlock_quorum::{AcquireError, Backoff, ConnectError, NodeConfig, Redlock, Renewal};
 
 use crate::common::{ms, secs};
@@ -133,7 +132,7 @@ fn settings_file_above_the_limit_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn group_above_the_limit_is_refused_by_each_kind() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     for (bytes, is_refused) in [(256, false), (257, true)] {
         let group = "x".repeat(bytes);
         for error in [
@@ -189,7 +188,7 @@ async fn pipe_is_read_only_if_it_gets_a_writer() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_input_is_rejected_with_field_value_and_limit() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let mutex = || redlock.mutex("a");
     for (mutex, message) in [
         (redlock.mutex(""), "resource is \"\", but must be at least 1 byte"),

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use harness::memory_nodes;
 use redlock_quorum::Guard;
-use redlock_quorum::testing::MemoryNodes;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
@@ -73,7 +73,7 @@ fn log_subscriber_can_use_the_lock_that_is_logged() {
 #[tokio::test(start_paused = true)]
 #[ignore = "a child process of the previous test"]
 async fn helper_logs_a_lost_lock() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let (messages, written) = std::sync::mpsc::channel();
     let asked = Arc::default();

@@ -5,11 +5,10 @@ use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use harness::Cluster;
 use harness::UnlessHeld;
+use harness::{Cluster, memory_nodes};
 use metrics_util::MetricKind;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-use redlock_quorum::testing::MemoryNodes;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -39,7 +38,7 @@ async fn missed_periods_are_counted_from_zero() {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
     for (group, result) in [("works", Ok(())), ("fails", Err(()))] {
-        let job = MemoryNodes::new(1).redlock().once("a").every(PERIOD).group(group);
+        let job = memory_nodes(1).redlock().once("a").every(PERIOD).group(group);
         timeout(PERIOD * 3, job.run_on_schedule(async |_, _| result)).await.expect_err("it does not end");
     }
     let recorded = recorded(&recorder);
@@ -51,7 +50,7 @@ async fn missed_periods_are_counted_from_zero() {
 async fn calls_are_counted_by_group_and_outcome() {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (redlock, other) = (nodes.redlock(), nodes.redlock());
     let wait = Duration::from_secs(2);
 
@@ -86,7 +85,7 @@ async fn calls_are_counted_by_group_and_outcome() {
 async fn counters_of_a_group_start_at_zero_with_its_first_call() {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     for group in ["invoices", "reports"] {
         drop(redlock.mutex("a").group(group).acquire().await.expect("free"));
     }
@@ -107,7 +106,7 @@ async fn counters_of_a_group_start_at_zero_with_its_first_call() {
 async fn held_time_ends_with_the_release_or_the_loss() {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let second = Duration::from_secs(1);
 
@@ -207,7 +206,7 @@ fn spans_cover_the_call_and_the_time_of_the_lock() {
 async fn helper_records_spans() {
     let spans = Spans::default();
     let _subscriber = tracing::subscriber::set_default(spans.clone());
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let mutex = nodes.redlock().mutex("invoices/42").group("invoices");
     let guard = mutex.acquire().await.expect("free");
     let acquired = [

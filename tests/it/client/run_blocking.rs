@@ -4,13 +4,12 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use harness::{promptly, until};
-use redlock_quorum::testing::MemoryNodes;
+use harness::{memory_nodes, promptly, until};
 use redlock_quorum::{AnyLock, RunError};
 
 #[tokio::test]
 async fn work_runs_under_each_kind_of_lock() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let locks: [AnyLock; 3] =
         [redlock.mutex("a").into(), redlock.mutex_all(["a", "b"]).into(), redlock.semaphore("a", 2).into()];
@@ -24,7 +23,7 @@ async fn work_runs_under_each_kind_of_lock() {
 
 #[tokio::test]
 async fn panic_reaches_the_caller_and_releases_the_lock() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let caller = tokio::spawn(nodes.redlock().mutex("a").run_blocking::<(), _>(|_| panic!("a bug")));
     assert_eq!(caller.await.expect_err("a panic").into_panic().downcast_ref(), Some(&"a bug"));
     nodes.assert_nothing_left();
@@ -34,7 +33,7 @@ async fn panic_reaches_the_caller_and_releases_the_lock() {
 fn queued_work_does_not_start_after_a_loss_or_a_drop() {
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build();
     runtime.expect("a runtime").block_on(async {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let (busy, wait) = mpsc::channel::<()>();
         tokio::task::spawn_blocking(move || wait.recv());
         let (starts, started) = mpsc::channel();

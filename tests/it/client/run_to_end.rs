@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use redlock_quorum::testing::{MemoryNodes, Partition};
+use harness::memory_nodes;
+use redlock_quorum::testing::Partition;
 use redlock_quorum::{Finished, LockHandle, Once, ReleaseError, Renewal, RunError};
 use tokio::time::sleep;
 
@@ -10,7 +11,7 @@ const TTL: Duration = Duration::from_secs(10);
 
 #[tokio::test(start_paused = true)]
 async fn work_runs_to_its_end_although_the_lock_is_lost() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let mutex = redlock.mutex("a");
     let charge = async |_lock: LockHandle| {
@@ -32,7 +33,7 @@ async fn work_runs_to_its_end_although_the_lock_is_lost() {
 /// The holder has not noticed that its keys are gone. The answers to its release show it.
 #[tokio::test(start_paused = true)]
 async fn release_shows_that_the_lock_was_lost() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let work = nodes.redlock().mutex("a").run_to_end(async |lock| {
         nodes.lose("a");
         assert!(lock.is_valid());
@@ -44,7 +45,7 @@ async fn release_shows_that_the_lock_was_lost() {
 /// Guarantee: Reported loss
 #[tokio::test(start_paused = true)]
 async fn run_whose_release_shows_a_loss_fails() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let lose = async |resource| nodes.lose(resource);
     let results = [
@@ -60,7 +61,7 @@ async fn run_whose_release_shows_a_loss_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn job_whose_release_shows_a_loss_is_not_recorded() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let job = nodes.redlock().once("a").slot("1");
     let outcome = job.clone().run(async |_| nodes.lose("once:a:1")).await;
     assert_eq!(outcome.expect("free"), Once::NotRecorded(()));
@@ -71,7 +72,7 @@ async fn job_whose_release_shows_a_loss_is_not_recorded() {
 
 #[tokio::test(start_paused = true)]
 async fn run_whose_release_gets_no_answer_succeeds() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let work = async |_| nodes.partition(&redlock, 0..3, Partition::AnswersLost);
     redlock.mutex("a").run(work).await.expect("valid until the end");
@@ -79,7 +80,7 @@ async fn run_whose_release_gets_no_answer_succeeds() {
 
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_release_in_a_set_does_not_hide_a_loss() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     nodes.stop(0);
     let guard = redlock.mutex_all(["a", "b"]).acquire().await.expect("free");
@@ -95,7 +96,7 @@ async fn unconfirmed_release_in_a_set_does_not_hide_a_loss() {
 #[cfg(feature = "blocking")]
 #[test]
 fn blocking_run_whose_release_shows_a_loss_fails() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
     let results =
         [redlock.mutex("a").run(|_| nodes.lose("a")), redlock.fenced_mutex("b").run(|_| nodes.lose("b"))];
@@ -104,7 +105,7 @@ fn blocking_run_whose_release_shows_a_loss_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn release_that_arrives_after_the_validity_shows_no_loss() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let mutex = nodes.redlock().mutex("a").ttl(Duration::from_millis(500)).renewal(Renewal::Never);
     let mutex = mutex.margin(Duration::from_millis(5));
     let work = mutex.run(async |_lock| {

@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 
 use futures::FutureExt;
-use harness::{Cluster, PROMPT, promptly};
+use harness::{Cluster, PROMPT, memory_nodes, promptly};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, ConnectError, Redlock, Renewal};
 use tokio::runtime::{self, Runtime};
@@ -17,7 +17,7 @@ use crate::common::{acquired, connected, ms, new_runtime};
 /// Creates three nodes that do not answer, and a client on this runtime.
 fn silent_nodes(runtime: &Runtime) -> (MemoryNodes, Redlock) {
     runtime.block_on(async {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         (0..3).for_each(|node| nodes.stall(node));
         let redlock = nodes.redlock();
         (nodes, redlock)
@@ -69,7 +69,7 @@ fn wait_ends_in_time_while_another_task_blocks_its_thread() {
     let (unblock, blocked) = mpsc::channel::<()>();
     let (holds, held) = oneshot::channel();
     let waited = runtime.block_on(async {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let (redlock, another) = (nodes.redlock(), nodes.redlock());
         let _taken = another.mutex("taken").acquire().await.expect("free");
         let blocking = redlock.mutex("mine");
@@ -95,7 +95,7 @@ fn wait_ends_in_time_while_another_task_blocks_its_thread() {
 #[test]
 fn loss_is_reported_while_the_clients_runtime_is_stopped() {
     let (standing_still, running) = (new_runtime(), new_runtime());
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let guard = standing_still.block_on(async {
         nodes.redlock().mutex("a").ttl(ms(200)).renewal(Renewal::Never).acquire().await.expect("free")
     });
@@ -109,7 +109,7 @@ fn loss_is_reported_while_the_clients_runtime_is_stopped() {
 
 #[test]
 fn guard_can_outlive_its_runtime() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let runtime = new_runtime();
     let guard = runtime.block_on(async { nodes.redlock().mutex("a").acquire().await.expect("free") });
     drop(runtime);
@@ -157,7 +157,7 @@ fn retries_on_an_ended_client_still_yield() {
         .block_on(Redlock::builder().nodes("memory://").own_thread(false).connect())
         .expect("valid settings");
     new_runtime().block_on(async {
-        let closed = MemoryNodes::new(1).redlock();
+        let closed = memory_nodes(1).redlock();
         closed.shutdown(ms(0)).await;
         for client in [ended, closed] {
             let other_task = tokio::spawn(async {});

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, LONG_TTL, PROMPT, over, promptly};
-use redlock_quorum::testing::MemoryNodes;
+use harness::{Cluster, LONG_TTL, PROMPT, memory_nodes, over, promptly};
 use redlock_quorum::{AcquireError, Guard, Mutex, Renewal};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -17,10 +16,7 @@ use super::dropped_guards::poll_up_to;
 use crate::common::backend::{Backend, Fault, on_both};
 use crate::common::{acquired, ms, secs};
 
-on_both!(
-    shutdown_rejects_waiters_and_ends_remaining_locks,
-    shutdown_names_a_lost_lock_whose_guard_still_exists
-);
+on_both!(shutdown_rejects_waiters_and_ends_remaining_locks);
 
 async fn shutdown_rejects_waiters_and_ends_remaining_locks(backend: Backend) {
     let nodes = backend.start(3).await;
@@ -80,13 +76,14 @@ async fn shutdown_waits_for_guards_to_be_released() {
     assert!(cluster.ours().await.is_empty(), "a key is left after the shutdown");
 }
 
-async fn shutdown_names_a_lost_lock_whose_guard_still_exists(backend: Backend) {
-    let (mut nodes, ttl) = (backend.start(3).await, backend.short_ttl());
+#[tokio::test(start_paused = true)]
+async fn shutdown_names_a_lost_lock_whose_guard_still_exists() {
+    let (mut nodes, ttl) = (Backend::Memory.start(3).await, secs(1));
     let redlock = nodes.redlock().await;
     let guard = acquired(redlock.mutex("a").ttl(ttl)).await;
     nodes.fail(0..3, Fault::Refused);
-    sleep(backend.pick(ttl * 3, ttl)).await;
-    backend.assert_soon("the end of the validity", async || guard.remaining().is_zero()).await;
+    sleep(ttl * 3).await;
+    assert!(guard.remaining().is_zero());
     nodes.recover(0..3, Fault::Refused).await;
     assert_eq!(promptly(redlock.shutdown(ms(10))).await, ["redlock:a"]);
 }
@@ -128,7 +125,7 @@ async fn shutdown_returns_after_pending_releases_are_done() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heavy_acquire_during_shutdown_returns_no_valid_guard() {
     for round in 0..10_000 {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         // `shutdown` waits this long for a thread that a busy machine does not run.
         let redlock = nodes.builder().node_timeout(secs(5)).connect_lazy().expect("valid settings");
         let calls: Vec<_> =
@@ -151,7 +148,7 @@ async fn heavy_acquire_during_shutdown_returns_no_valid_guard() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn shutdown_during_renewals_finds_every_guard() {
     for round in 0..50 {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let redlock = nodes.redlock();
         let mut tasks = Vec::new();
         for number in 0..4 {
@@ -174,7 +171,7 @@ async fn shutdown_during_renewals_finds_every_guard() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_ends_waiting_callers_and_held_permits() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (redlock, other) = (nodes.redlock(), nodes.redlock());
     let _guards =
         [other.semaphore("a", 2).await.expect("free"), other.semaphore("a", 2).await.expect("free")];
@@ -193,7 +190,7 @@ async fn shutdown_ends_waiting_callers_and_held_permits() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_long_only_for_a_quorum_and_only_until_its_timeout() {
     for (hung, timeout, limit) in [(1, secs(30), ms(250)), (2, secs(30), ms(2_500)), (2, ms(700), ms(750))] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let redlock = nodes.redlock();
         for node in 0..hung {
             nodes.delay(node, secs(60));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use harness::UnlessHeld;
+use harness::{UnlessHeld, memory_nodes};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{
     Election, ElectionStatus, Finished, Guard, Leader, LeaderChange, Leadership, LockHandle, Mutex, MutexAll,
@@ -30,7 +30,7 @@ async fn lock_futures_can_be_spawned() {
     goes_anywhere::<LockHandle>();
     goes_anywhere::<MemoryNodes>();
 
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let task = tokio::spawn(async move {
         let mutex = redlock.mutex("a");
@@ -69,7 +69,7 @@ async fn lock_futures_can_be_spawned() {
 
 #[tokio::test]
 async fn work_under_a_lock_can_be_spawned() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let task = tokio::spawn(async move {
         let borrowed = String::from("what the work borrows");
         let mutex = redlock.mutex("a");
@@ -94,7 +94,7 @@ async fn elections_can_be_spawned() {
     goes_anywhere::<Leader>();
     goes_anywhere::<ElectionStatus>();
 
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let task = tokio::spawn(async move {
         let election = redlock.election("a");
         let mut observer = election.observe().expect("valid settings");
@@ -118,7 +118,7 @@ async fn elections_can_be_spawned() {
 /// The future of a call owns what it needs, so the mutex can be a temporary value.
 #[tokio::test]
 async fn calls_of_temporary_values_can_be_selected_joined_and_spawned() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     tokio::select! {
         guard = redlock.mutex("a").acquire() => drop(guard.expect("free")),
         () = std::future::pending() => {}
@@ -162,7 +162,7 @@ async fn calls_of_temporary_values_can_be_selected_joined_and_spawned() {
 /// Tasks contain the futures of their calls, so a service with many tasks needs small ones.
 #[tokio::test]
 async fn future_of_a_call_is_small() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     let (mutex, fenced) = (redlock.mutex("a"), redlock.fenced_mutex("a"));
     let limit = 1_000;
     let sizes = [
@@ -185,7 +185,7 @@ async fn work_can_be_passed_through_a_generic_function() {
     ) -> Result<F::Output, RunError> {
         mutex.run(work).await
     }
-    let mutex = MemoryNodes::new(3).redlock().mutex("a");
+    let mutex = memory_nodes(3).redlock().mutex("a");
     assert_eq!(in_another_function(&mutex, async |_| 7).await.expect("free"), 7);
 }
 
@@ -198,6 +198,6 @@ async fn generic<F: Future<Output = u32> + Send>(
 
 #[tokio::test]
 async fn generic_work_can_be_spawned() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     assert_eq!(tokio::spawn(generic(redlock, || async { 7 })).await.expect("no panic"), 7);
 }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::FutureExt;
-use redlock_quorum::testing::MemoryNodes;
+use harness::memory_nodes;
 use redlock_quorum::{Finished, LeaderHandle, LockHandle, Once, RedlockBuilder, Renewal, RunError, Skipped};
 use tokio::time::{advance, sleep};
 
@@ -14,7 +14,7 @@ const MARGIN: Duration = secs(56);
 
 /// Its locks are lost after about 3 s, and valid for almost a minute.
 fn builder() -> RedlockBuilder {
-    MemoryNodes::new(1).builder().max_ttl(MINUTE).ttl(MINUTE).margin(MARGIN).renewal(Renewal::Never)
+    memory_nodes(1).builder().max_ttl(MINUTE).ttl(MINUTE).margin(MARGIN).renewal(Renewal::Never)
 }
 
 /// Does not look at the loss.
@@ -71,7 +71,7 @@ async fn job_runs_again_only_if_it_has_seen_the_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn loss_that_is_seen_after_the_return_keeps_a_job_recorded() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.builder().connect_lazy().expect("valid");
     let job = redlock.once("a").slot("1").hold_at_most(secs(5)).margin(secs(4));
     let run = job.run(async |lock| {
@@ -86,7 +86,7 @@ async fn loss_that_is_seen_after_the_return_keeps_a_job_recorded() {
 #[tokio::test(start_paused = true)]
 async fn run_to_end_records_no_job_that_stops_without_its_lock() {
     for are_keys_gone in [true, false] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let job = nodes.redlock().once("a").slot("1");
         let run = job.clone().hold_at_most(MINUTE).run_to_end(async |lock| {
             if are_keys_gone {
@@ -115,7 +115,7 @@ async fn leader_campaigns_again_only_if_it_has_seen_the_loss() {
         (|leader| !leader.is_shutting_down(), false),
     ];
     for (row, (check, shows_loss)) in checks.into_iter().enumerate() {
-        let election = MemoryNodes::new(3).redlock().election("a");
+        let election = memory_nodes(3).redlock().election("a");
         let terms = Cell::new(0);
         let run = election.run(async |leader| {
             terms.set(terms.get() + 1);
@@ -151,7 +151,7 @@ fn blocking_run_is_lost_only_if_the_work_has_seen_the_loss() {
 #[test]
 fn blocking_leader_is_lost_only_if_it_has_seen_the_loss() {
     for looks in [true, false] {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let redlock = nodes.builder().max_ttl(MINUTE).connect_blocking().expect("valid");
         let election = redlock.election("a").lease(MINUTE).renew_deadline(secs(4)).retry(ms(100));
         let result = election.try_run(|leader| {

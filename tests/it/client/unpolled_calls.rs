@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use futures::{FutureExt, poll};
-use harness::UnlessHeld;
+use harness::{UnlessHeld, memory_nodes};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, AnyLock, ExtendError, ReleaseError, Renewal, RunError};
 use tokio::time::{sleep, timeout};
@@ -12,7 +12,7 @@ use crate::common::{ms, secs, slow_nodes};
 
 #[tokio::test(start_paused = true)]
 async fn wait_that_ends_before_any_request_reports_held() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let guard = redlock.mutex("a").acquire().await.expect("free");
     let mutex = redlock.mutex("a").acquire_timeout(ms(100));
@@ -28,7 +28,7 @@ async fn wait_that_ends_before_any_request_reports_held() {
 /// Guarantee: One holder
 #[tokio::test(start_paused = true)]
 async fn lock_seen_too_late_by_its_caller_is_released() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let redlock = nodes.redlock();
     let mutex = redlock.mutex("a").ttl(ms(100)).acquire_timeout(ms(50));
@@ -55,7 +55,7 @@ async fn call_that_returns_too_late_reports_it() {
         sleep(ms(200)).await;
         verb.await
     }
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let redlock = nodes.redlock();
     let mutex = redlock.mutex("a").ttl(ms(100)).renewal(Renewal::Never).acquire_timeout(ms(150));
@@ -80,7 +80,7 @@ async fn call_that_returns_too_late_reports_it() {
 
 #[tokio::test(start_paused = true)]
 async fn lock_of_an_unpolled_future_ends_with_its_ttl() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let (redlock, others) = (nodes.redlock(), nodes.redlock());
     let mutex = redlock.mutex("a").ttl(secs(1));

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use redlock_quorum::testing::MemoryNodes;
+use harness::memory_nodes;
 use redlock_quorum::{AcquireError, AnyLock, Finished, Inspection, Once, OnceJob, RunError, Skipped, Tried};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -38,7 +38,7 @@ async fn one_function_runs_under_any_kind_of_lock() {
         });
         under_lock.await.expect("free")
     }
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let tasks = [
         tokio::spawn(work(redlock.mutex("a"))),
         tokio::spawn(work(redlock.fenced_mutex("b"))),
@@ -51,7 +51,7 @@ async fn one_function_runs_under_any_kind_of_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn timeout_of_zero_makes_one_attempt() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, SECOND / 100));
     let locks = || {
         let redlock = nodes.redlock();
@@ -81,7 +81,7 @@ async fn timeout_of_zero_makes_one_attempt() {
 
 #[tokio::test(start_paused = true)]
 async fn set_can_be_inspected_and_released_by_force() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let guard = nodes.redlock().mutex_all(["c", "a"]).metadata("transfer").await.expect("free");
     let set = nodes.redlock().mutex_all(["c", "b", "a"]);
     let states = set.inspect().await.expect("answered");
@@ -100,7 +100,7 @@ async fn set_can_be_inspected_and_released_by_force() {
 
 #[tokio::test(start_paused = true)]
 async fn semaphore_can_be_released_by_force() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let semaphore = nodes.redlock().semaphore("a", 2);
     let _permits = (semaphore.acquire().await.expect("free"), semaphore.acquire().await.expect("free"));
     assert_eq!(held(&semaphore.force_release().await.expect("answered")), [true, true]);
@@ -110,7 +110,7 @@ async fn semaphore_can_be_released_by_force() {
 /// While it waits for `a`, the set acquires `b` and gives it back.
 #[tokio::test(start_paused = true)]
 async fn set_with_hold_at_least_keeps_only_the_locks_that_it_used() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let other = nodes.redlock();
     let first = other.mutex("a").await.expect("free");
     let set = tokio::spawn(nodes.redlock().mutex_all(["a", "b"]).hold_at_least(5 * SECOND).run(async |_| ()));
@@ -124,7 +124,7 @@ async fn set_with_hold_at_least_keeps_only_the_locks_that_it_used() {
 
 #[tokio::test(start_paused = true)]
 async fn hung_job_with_hold_at_most_lets_later_slots_run() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let job = |slot| nodes.redlock().once("a").slot(slot).no_overlap().hold_at_most(MINUTE);
     let (start, hung) = (Instant::now(), hang(job("1")).await);
     assert_eq!(job("2").run(async |_| ()).await.expect("answered"), Once::Skipped(Skipped::Running));
@@ -140,7 +140,7 @@ async fn hung_job_with_hold_at_most_lets_later_slots_run() {
 
 #[tokio::test(start_paused = true)]
 async fn hung_job_with_hold_at_most_lets_its_slot_run_again() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let job = || nodes.redlock().once("a").slot("1").hold_at_most(MINUTE);
     let _hung = hang(job()).await;
     assert_eq!(
@@ -151,7 +151,7 @@ async fn hung_job_with_hold_at_most_lets_its_slot_run_again() {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_job_ends_at_its_own_timeout() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let job = |slot| nodes.redlock().once("a").slot(slot).no_overlap();
     let _hung = hang(job("1")).await;
     for slot in ["1", "2"] {
@@ -164,7 +164,7 @@ async fn waiting_job_ends_at_its_own_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn hung_job_can_be_inspected_and_released_by_force() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let job = |slot| nodes.redlock().once("a").slot(slot).no_overlap();
     let hung = hang(job("1").ttl(SECOND).metadata("import")).await;
     let status = job("1").inspect().await.expect("answered");
@@ -176,7 +176,7 @@ async fn hung_job_can_be_inspected_and_released_by_force() {
 
 #[tokio::test(start_paused = true)]
 async fn job_that_runs_to_its_end_returns_its_result_after_a_loss() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let charge = async |_| {
         nodes.lose("once:a:1");
         sleep(MINUTE).await;
@@ -189,7 +189,7 @@ async fn job_that_runs_to_its_end_returns_its_result_after_a_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_setting_of_a_job_is_reported_by_its_name() {
-    let job = MemoryNodes::new(1).redlock().once("a").slot("1").no_overlap();
+    let job = memory_nodes(1).redlock().once("a").slot("1").no_overlap();
     for (name, job) in
         [("hold_at_most", job.clone().hold_at_most(Duration::ZERO)), ("ttl", job.ttl(Duration::ZERO))]
     {
@@ -200,7 +200,7 @@ async fn invalid_setting_of_a_job_is_reported_by_its_name() {
 
 #[tokio::test(start_paused = true)]
 async fn candidate_that_tries_leads_only_without_a_leader() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock().election("a"), nodes.redlock().election("a"));
     let leadership = ours.try_campaign().await.expect("no leader");
     assert!(ours.try_campaign().await.is_err_and(|error| error.is_held()) && ours.status().is_leader());
@@ -214,7 +214,7 @@ async fn candidate_that_tries_leads_only_without_a_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn hung_leader_with_hold_at_most_is_replaced() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let hung =
         tokio::spawn(nodes.redlock().election("a").hold_at_most(MINUTE).run_to_end(|_| sleep(2 * MINUTE)));
     sleep(SECOND).await;

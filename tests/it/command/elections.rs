@@ -35,7 +35,7 @@ async fn status_and_waiter_name_servers_that_cannot_elect() {
     assert_eq!(run(&cluster, &["bootstrap", "--yes"]).await.0, 0);
     let healthy = status().await;
     assert_eq!(healthy.matches("elections: can vote").count(), 3, "{healthy}");
-    assert!(!super::messages(healthy.as_bytes()).contains("warning"), "{healthy}");
+    assert!(!healthy.contains("warning"), "{healthy}");
 
     cluster.servers[0].delete("redlock#node").await;
     let bare = status().await;

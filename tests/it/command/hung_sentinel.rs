@@ -47,8 +47,6 @@ async fn short_call_does_not_wait_for_a_hung_sentinel() {
 #[tokio::test]
 async fn verbose_run_explains_the_wait_for_a_restarted_master() {
     let mut watched = with_a_hung_sentinel().await;
-    // New Sentinels cause a longer wait, which another diagnosis explains.
-    messages(command(&watched, "run job -- true")).await;
     until("an explained wait", async || {
         watched.master.restart_empty().await;
         let has_aged = async || watched.master.info("server", "uptime_in_seconds").await != "0";
@@ -61,10 +59,11 @@ async fn verbose_run_explains_the_wait_for_a_restarted_master() {
 /// The command looks for the reason after 3 s, and gives up less than [`LONG_WAIT`] later.
 #[tokio::test]
 async fn long_wait_is_explained_before_the_command_gives_up() {
-    let watched = with_a_hung_sentinel().await;
+    let mut watched = with_a_hung_sentinel().await;
+    watched.master.restart_empty().await;
     until("an explained wait", async || {
         let mut command = command(&watched, "run job --wait 4800ms -- true");
-        command.env("REDLOCK_RESTART_PROTECTION", "strict").env("REDLOCK_MAX_TTL", "100s");
+        command.env("REDLOCK_MAX_TTL", "100s");
         let output = promptly(command.output()).await.expect("started");
         String::from_utf8_lossy(&output.stderr).contains("still waits, because too few servers can vote")
     })

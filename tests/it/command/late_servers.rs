@@ -284,7 +284,6 @@ async fn running_program_outlasts_the_time_even_without_a_quorum() {
     let (server, proxy, dead) = (Server::start().await, closed_proxy().await, dead_server().await);
     // The lock survives the second outage.
     let mut job = command(&proxy.address(), &format!("{JOB} -v -- cat"));
-    job.env("REDLOCK_RESTART_PROTECTION", "off");
     let mut job = Started::new(job.env("REDLOCK_MAX_TTL", "200s").env("REDLOCK_TTL", "200s"));
     job.says(STILL_WAITS).await;
     // Its time ends 10 s after that of the job.
@@ -315,7 +314,7 @@ impl RecordedAtItsLimit {
         let (server, proxy, dead) = (Server::start().await, closed_proxy().await, dead_server().await);
         let mut job = command(&proxy.address(), &format!("{JOB} --at-most-once {options} -- sh -c"));
         // The lock survives the second outage.
-        job.env("REDLOCK_MAX_TTL", "90s").env("REDLOCK_TTL", "90s").env("REDLOCK_RESTART_PROTECTION", "off");
+        job.env("REDLOCK_MAX_TTL", "90s").env("REDLOCK_TTL", "90s");
         let mut job = Started::new(job.arg("echo the program runs >&2; cat; echo ran"));
         job.says(STILL_WAITS).await;
         // Its time ends 10 s after that of the job.

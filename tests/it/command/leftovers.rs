@@ -221,8 +221,8 @@ async fn step_that_a_signal_to_all_has_orphaned_is_no_daemon() {
 #[tokio::test]
 async fn only_the_main_thread_of_the_command_gets_a_stop() {
     let cluster = Cluster::start(1).await;
-    // The warning about restart protection starts the thread that writes messages.
-    let holder = Holder::start(&cluster, "run job", "sh", "sh work").await;
+    // The first message starts the thread that writes them.
+    let holder = Holder::start(&cluster, "run job -v", "sh", "sh work").await;
     let stops = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
     let stops: u64 = stops.map(|signal| 1 << (signal.as_raw() - 1)).iter().sum();
     let blocked_stops = |thread: &Path| {

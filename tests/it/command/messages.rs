@@ -12,7 +12,7 @@ use harness::{Cluster, Server, promptly, until};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{bash, group_of_program, on_thread, output_of, redlock, run};
+use super::{bash, group_of_program, on_thread, output_of, redlock, run, servers_for_fenced_locks};
 
 const NO_REPLICAS: &str = "CONFIG SET min-replicas-to-write 1 maxmemory 0";
 const OUT_OF_MEMORY: &str = "CONFIG SET min-replicas-to-write 0 maxmemory 1";
@@ -151,8 +151,11 @@ async fn verbose_command_opens_no_further_connection() {
         let stats: redis::InfoDict = cluster.servers[0].type_in("INFO stats").await;
         stats.get::<u64>("total_connections_received").expect("a counter")
     };
-    let quiet = connections(&["run", "a", "--", "true"]).await;
-    assert_eq!(connections(&["run", "a", "-v", "--", "true"]).await, quiet);
+    // A stall of the machine can add a connection.
+    until("as many connections with -v as without", async || {
+        connections(&["run", "a", "-v", "--", "true"]).await == connections(&["run", "a", "--", "true"]).await
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -239,9 +242,9 @@ async fn remembered_slot_is_skipped_in_silence_and_keeps_its_time() {
 
 #[tokio::test]
 async fn verbose_command_says_why_it_waits_for_a_restarted_server() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_new(1, &[]).await;
     let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));
-    command.env("REDLOCK_NODES", cluster.addresses().join(",")).env("REDLOCK_RESTART_PROTECTION", "strict");
+    command.env("REDLOCK_NODES", cluster.addresses().join(","));
     command.env("REDLOCK_TTL", "100s").env("REDLOCK_MAX_TTL", "100s");
     command.args(["run", "a", "-v", "--", "true"]).stderr(Stdio::piped());
     let mut command = tokio::process::Command::from(command).kill_on_drop(true).spawn().expect("started");
@@ -341,7 +344,7 @@ async fn failed_release_gives_one_warning_and_keeps_the_exit_code() {
         "once a --slot 1 --no-overlap",
     ];
     futures::future::join_all(kinds.map(async |kind| {
-        let cluster = Cluster::start(1).await;
+        let cluster = servers_for_fenced_locks(1).await;
         let mut command = redlock(&cluster);
         command.args(kind.split(' ')).args(["--ttl", "20s", "--", "sh", "-c", "echo $$; read _; exit 7"]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use harness::{Server, promptly, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{is_test_server_warning, next_message, output_of};
+use super::{next_message, output_of};
 
 /// Returns the exit code and all output. `on_terminal` puts the command under `script`.
 async fn typed(server: &Server, arguments: &str, on_terminal: bool) -> (Option<i32>, String) {
@@ -24,7 +24,7 @@ async fn typed(server: &Server, arguments: &str, on_terminal: bool) -> (Option<i
 
 #[tokio::test]
 async fn wait_for_a_new_server_is_explained_only_to_a_person() {
-    let server = Server::start().await;
+    let server = Server::start_new(&[]).await;
     let silent = [
         "run a -- echo ran",
         "run b -n -- echo ran",
@@ -50,19 +50,19 @@ async fn wait_for_a_new_server_is_explained_only_to_a_person() {
 
 #[tokio::test]
 async fn off_skips_the_wait_with_one_warning() {
-    let server = Server::start().await;
+    let server = Server::start_new(&[]).await;
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
     command.env("REDLOCK_NODES", server.address()).env("REDLOCK_MAX_TTL", "1h");
     command.env("REDLOCK_RESTART_PROTECTION", "off").args(["run", "a", "-n", "--", "true"]);
     let ended = promptly(command.kill_on_drop(true).output()).await.expect("started");
     let messages = String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.success() && messages.lines().count() == 1, "{ended:?}");
-    assert!(is_test_server_warning(&messages), "{messages}");
+    assert!(messages.contains("restart_protection is off"), "{messages}");
 }
 
 #[tokio::test]
 async fn verbose_command_explains_a_wait_that_is_too_long_for_connect() {
-    let server = Server::start().await;
+    let server = Server::start_new(&[]).await;
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
     command.env("REDLOCK_NODES", server.address()).env("REDLOCK_MAX_TTL", "1h");
     let mut command =
@@ -78,7 +78,7 @@ async fn verbose_command_explains_a_wait_that_is_too_long_for_connect() {
 /// The slots of `--every 1d` are named, and their records live longer than a day.
 #[tokio::test]
 async fn daily_job_needs_a_witness_of_one_day_after_an_eviction() {
-    let server = Server::start_with(&["--maxmemory-policy", "allkeys-random"]).await;
+    let server = Server::start_unused(&["--maxmemory-policy", "allkeys-random"]).await;
     server.set("cached", "page").await;
     server.type_in::<()>("CONFIG SET maxmemory 1").await;
     until("an eviction", async || server.info("stats", "evicted_keys").await == "1").await;

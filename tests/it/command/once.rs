@@ -183,7 +183,7 @@ async fn skip_prints_one_line_from_the_third_period_behind_one_run() {
             let mut command = start(period);
             let skipped = on_thread(move || command.output()).await.expect("started");
             assert!(skipped.status.success() && skipped.stdout.is_empty(), "{skipped:?}");
-            let said = super::messages(&skipped.stderr);
+            let said = String::from_utf8_lossy(&skipped.stderr);
             let warnings = said.matches("has blocked it for at least 3 periods").count();
             assert_eq!([said.lines().count(), warnings], [lines; 2], "{every}, {period}: {said}");
         }
@@ -229,9 +229,7 @@ async fn recorded_job_whose_lock_is_lost_before_the_start_advises_a_check_before
     proxy.fail_after_request("\ndone:");
     let mut job = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
     job.args(["once", "db:seed", "--slot", "1", "--at-most-once", "--", "echo", "ran"]);
-    job.env("REDLOCK_NODES", proxy.address())
-        .env("REDLOCK_MARGIN", "10s")
-        .env("REDLOCK_RESTART_PROTECTION", "off");
+    job.env("REDLOCK_NODES", proxy.address()).env("REDLOCK_MARGIN", "10s");
     job.env("REDLOCK_MAX_TTL", TTL).env("REDLOCK_TTL", TTL).kill_on_drop(true);
     let outage = async {
         until("the margin begins", async || {

@@ -1,7 +1,7 @@
 //! `redlock run --read` and `--write`.
 
 use crate::common::reserved_mutex;
-use harness::{Cluster, promptly, until};
+use harness::{Cluster, DEFAULT_TTL, promptly, until};
 
 fn command(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
@@ -12,7 +12,7 @@ fn command(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
 
 #[tokio::test]
 async fn command_reads_with_readers_and_writes_alone() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_for(1, DEFAULT_TTL).await;
     let run = async |options: &str| {
         let mut command = command(&cluster, &format!("run a {options} -- printenv REDLOCK_NAME"));
         let output = promptly(command.output()).await.expect("started");
@@ -21,7 +21,7 @@ async fn command_reads_with_readers_and_writes_alone() {
     for options in ["--write", "--write --fenced", "--read"] {
         let (code, error) = run(options).await;
         assert_eq!(code, 0, "{options}: {error}");
-        let keys = cluster.servers[0].keys().await;
+        let keys = cluster.servers[0].all_keys().await;
         assert!(
             keys.iter().all(|key| ["#node", "#fence", "#witness"].iter().any(|kept| key.contains(kept))),
             "{keys:?}"

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use harness::{Cluster, PROMPT, promptly, soon, until};
 use tokio::io::AsyncReadExt;
 
-use super::{TTL, on_thread, redlock, run};
+use super::{TTL, on_thread, redlock, run, servers_for_fenced_locks};
 
 #[tokio::test]
 async fn exit_code_says_how_the_program_ended() {
@@ -93,7 +93,7 @@ async fn exit_code_says_how_the_program_ended() {
 
 #[tokio::test]
 async fn program_gets_its_input_and_the_name_and_token_of_the_lock() {
-    let cluster = Cluster::start(1).await;
+    let cluster = servers_for_fenced_locks(1).await;
     let mut command = redlock(&cluster);
     command.args(["run", "job", "--fenced", "--", "sh", "-c", "cat; echo $REDLOCK_NAME $REDLOCK_TOKEN"]);
     let (input, mut writer) = std::io::pipe().expect("a pipe");
@@ -109,7 +109,7 @@ async fn program_gets_its_input_and_the_name_and_token_of_the_lock() {
 #[tokio::test]
 async fn variables_belong_to_the_innermost_lock() {
     const SHOW: &str = "echo $REDLOCK_NAME ${REDLOCK_TOKEN-none} ${REDLOCK_SLOT-none}";
-    let cluster = Cluster::start(1).await;
+    let cluster = servers_for_fenced_locks(1).await;
     for outer in [&["run", "outer", "--fenced", "--"][..], &["once", "outer", "--slot", "1", "--"]] {
         let (mut command, inner) = (redlock(&cluster), redlock(&cluster));
         command.args(outer).arg(inner.get_program()).args(inner.get_args());
@@ -194,7 +194,6 @@ async fn frequent_renewal_applies_to_the_command() {
 fn with_renewal(cluster: &Cluster, renewal: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
     command.env("REDLOCK_NODES", cluster.addresses().join(",")).env("REDLOCK_RENEWAL", renewal);
-    command.env("REDLOCK_RESTART_PROTECTION", "off");
     command.env("REDLOCK_TTL", TTL).env("REDLOCK_MAX_TTL", TTL).stdin(Stdio::null()).kill_on_drop(true);
     command
 }

@@ -9,7 +9,10 @@ use harness::proxy::{Direction, Proxy};
 use harness::{Cluster, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{SHELLS, bash, group_of_program, on_thread, output_of, path_with_sh, redlock, run};
+use super::{
+    SHELLS, bash, group_of_program, on_thread, output_of, path_with_sh, redlock, run,
+    servers_for_fenced_locks,
+};
 use crate::common::reserved_mutex;
 
 /// The server has set the key, and its reply is still on the way.
@@ -25,16 +28,13 @@ async fn standby_that_is_signalled_as_it_wins_leaves_no_key() {
         ("once a --slot 1 --no-overlap --wait", "redlock:once:a", Signal::TERM),
     ];
     let left = join_all(kinds.map(async |(arguments, key, signal)| {
-        let cluster = Cluster::start(1).await;
+        let cluster = servers_for_fenced_locks(1).await;
         let server = &cluster.servers[0];
         let proxy = Proxy::before(server.port()).await;
         proxy.delay([Direction::ToClient], Duration::from_millis(500));
         let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));
         command.env("REDLOCK_NODES", proxy.address());
-        command
-            .env("REDLOCK_TTL", "100s")
-            .env("REDLOCK_MAX_TTL", "100s")
-            .env("REDLOCK_RESTART_PROTECTION", "off");
+        command.env("REDLOCK_TTL", "100s").env("REDLOCK_MAX_TTL", "100s");
         command.args(arguments.split(' ')).args(["--", "sleep", "60"]);
         let command = command.spawn().expect("started");
         until(arguments, async || server.value(key).await.is_some()).await;

@@ -145,9 +145,7 @@ async fn program_waits_for_a_server_that_restarts() {
     let mut command = command.stdout(Stdio::piped()).spawn().expect("started");
     let mut messages = BufReader::new(command.stderr.take().expect("a pipe"));
     let mut first = String::new();
-    while super::messages(first.as_bytes()).is_empty() {
-        assert!(messages.read_line(&mut first).expect("UTF-8") > 0, "{first}");
-    }
+    messages.read_line(&mut first).expect("UTF-8");
     assert!(first.contains("cannot reach"), "{first}");
     cluster.servers[0].restart_empty().await;
     let output =

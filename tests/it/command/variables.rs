@@ -11,16 +11,14 @@ use crate::repository::tidy::{read, repository_files};
 async fn list(cluster: &Cluster, variables: &[(&str, &str)], file: Option<&str>) -> (i32, String) {
     let nodes = cluster.addresses().join(",");
     let mut command = tokio::process::Command::from(command_without_settings(env!("CARGO_BIN_EXE_redlock")));
-    command.env("REDLOCK_RESTART_PROTECTION", "off");
     command.envs(variables.iter().map(|(name, value)| (name, value.replace("NODES", &nodes))));
     if let Some(lines) = file {
         let file = cluster.servers[0].directory().join("variables.toml");
-        std::fs::write(&file, format!("nodes = {nodes:?}\nrestart_protection = 'off'\n{lines}"))
-            .expect("a writable directory");
+        std::fs::write(&file, format!("nodes = {nodes:?}\n{lines}")).expect("a writable directory");
         command.arg("--config").arg(file);
     }
     let output = promptly(command.args(["list", "a"]).output()).await.expect("started");
-    (output.status.code().expect("an exit code"), super::messages(&output.stderr))
+    (output.status.code().expect("an exit code"), String::from_utf8(output.stderr).expect("UTF-8"))
 }
 
 const NODES: (&str, &str) = ("REDLOCK_NODES", "NODES");

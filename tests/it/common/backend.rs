@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, Server, over, soon, until};
+use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, Server, memory_nodes, over, soon, unprotected, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{Guard, Mutex, Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep};
@@ -45,7 +45,7 @@ pub(crate) enum Backend {
 impl Backend {
     pub(crate) async fn start(self, count: usize) -> Nodes {
         match self {
-            Backend::Memory => Nodes::Memory { nodes: MemoryNodes::new(count), count },
+            Backend::Memory => Nodes::Memory { nodes: memory_nodes(count), count },
             Backend::Redis => Nodes::Redis(Cluster::start(count).await),
         }
     }
@@ -151,6 +151,14 @@ impl Nodes {
 
     pub(crate) async fn redlock(&self) -> Redlock {
         connected(self.builder()).await
+    }
+
+    /// For [`Fault::Refused`]. A server loses its data then, and must still vote at once, like a node in memory.
+    pub(crate) async fn client_for_restarts(&self) -> Redlock {
+        match self {
+            Nodes::Memory { .. } => self.redlock().await,
+            Nodes::Redis(_) => connected(unprotected(self.builder())).await,
+        }
     }
 
     /// Acquires a lock, and waits until all nodes have its key.

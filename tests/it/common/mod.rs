@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use futures::future::join_all;
+use harness::pausable::PausableClient;
 use harness::process::command_without_settings;
 use harness::proxy::Proxy;
 use harness::{Cluster, PROMPT, Server, UnlessHeld, promptly, soon, until, until_all_have_answered};
@@ -125,12 +126,11 @@ pub(crate) async fn all_executed(redlock: &Redlock) {
 }
 
 /// Connects to all nodes, for a test that counts commands exactly. With the default `node_timeout`, a server that stalls on a busy
-/// machine gets a second connection, whose commands would be counted, too. With its own thread, timing would decide which commands
-/// share a batch.
-pub(crate) async fn counted_client(builder: RedlockBuilder) -> Redlock {
-    let redlock = connected(builder.node_timeout(PROMPT).own_thread(false)).await;
-    all_executed(&redlock).await;
-    redlock
+/// machine gets a second connection, whose commands would be counted, too. Only `at_once` decides which commands share a batch.
+pub(crate) async fn counted_client(builder: RedlockBuilder) -> PausableClient {
+    let client = promptly(PausableClient::connect(builder.node_timeout(PROMPT))).await;
+    all_executed(&client).await;
+    client
 }
 
 /// Resets the command counters of the servers.

@@ -10,7 +10,7 @@ use futures::future::{join_all, select_all};
 use harness::judge::{Hold, Moment, assert_no_violation};
 use harness::process::Process;
 use harness::proxy::Proxy;
-use harness::{Cluster, PROMPT, SHORT_TTL, over, promptly, soon, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, over, promptly, soon, unprotected, until};
 use redlock_quorum::{
     Election, FencingToken, LeaderChange, LeaderHandle, Leadership, ProclaimError, Redlock, RedlockBuilder,
 };
@@ -28,7 +28,7 @@ async fn connected(builder: RedlockBuilder) -> Redlock {
 }
 
 async fn started(nodes: usize) -> (Cluster, Redlock) {
-    let cluster = Cluster::start(nodes).await;
+    let cluster = Cluster::start_for(nodes, LEASE).await;
     let redlock = connected(cluster.builder()).await;
     (cluster, redlock)
 }
@@ -339,7 +339,8 @@ async fn isolated_leader_steps_down_before_the_next_is_elected() {
 /// Guarantee: New leader
 #[tokio::test]
 async fn leader_survives_a_failed_minority_but_not_a_majority() {
-    let (mut cluster, redlock) = started(5).await;
+    let mut cluster = Cluster::start_for(5, LEASE).await;
+    let redlock = connected(unprotected(cluster.builder())).await;
     let other = connected(cluster.builder()).await;
     let leadership = elected(&candidate(&redlock, "a")).await;
     cluster.servers[0].kill();

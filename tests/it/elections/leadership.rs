@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use harness::memory_nodes;
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{
     AcquireError, Election, FencingToken, LeaderHandle, Leadership, ProclaimError, Redlock, ReleaseError,
@@ -48,7 +49,7 @@ pub(super) fn cut_off(nodes: &MemoryNodes, client: &Redlock) {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_settings_are_rejected_with_field_value_and_limit() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let election = || nodes.redlock().election("job").lease(LEASE);
     for (election, message) in [
         (election().lease(ms(7)), "lease is 7ms, but must be longer than drift plus margin (7.07ms)"),
@@ -99,7 +100,7 @@ async fn invalid_settings_are_rejected_with_field_value_and_limit() {
 /// Guarantee: Time to stop
 #[tokio::test(start_paused = true)]
 async fn isolated_leader_is_notified_at_the_renew_deadline() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let leadership = elected(&candidate(&ours, "a")).await;
     let term = leadership.term();
@@ -136,7 +137,7 @@ async fn isolated_leader_is_notified_at_the_renew_deadline() {
 /// Guarantee: New leader
 #[tokio::test(start_paused = true)]
 async fn resignation_or_drop_elects_the_next_leader_at_once() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let mut leadership = elected(&candidate(&nodes.redlock(), "first")).await;
     for turn in 0..10 {
         let redlock = nodes.redlock();
@@ -158,7 +159,7 @@ async fn resignation_or_drop_elects_the_next_leader_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn dropped_campaign_does_not_block_others() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let leadership = elected(&candidate(&ours, "a")).await;
     let rival = candidate(&theirs, "b");
@@ -206,7 +207,7 @@ async fn run_after_a_loss_stops_the_work_and_leads_again() {
         }
     }
 
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let election = candidate(&nodes.redlock(), "a");
     let ended = Arc::new(AtomicU32::new(0));
     let running = {
@@ -243,7 +244,7 @@ async fn run_after_a_loss_stops_the_work_and_leads_again() {
 
 #[tokio::test(start_paused = true)]
 async fn status_describes_each_state_of_a_candidate() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let election = candidate(&ours, "a");
     let line = || election.status().to_string();
@@ -281,7 +282,7 @@ async fn status_describes_each_state_of_a_candidate() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_second_campaign_does_not_change_the_status() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (candidate(&nodes.redlock(), "a"), candidate(&nodes.redlock(), "b"));
     let _leadership = elected(&ours).await;
     tokio::spawn(theirs.campaign());
@@ -294,7 +295,7 @@ async fn cancelled_second_campaign_does_not_change_the_status() {
 
 #[tokio::test(start_paused = true)]
 async fn address_as_a_name_is_read_back_beside_the_metadata() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     for (name, stored) in
         [("10.0.0.7:80", r"10.0.0.7\x3a80"), ("[::1]", r"[\x3a\x3a1]"), ("a%3A80", "a%3A80")]
     {
@@ -311,7 +312,7 @@ async fn address_as_a_name_is_read_back_beside_the_metadata() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_ends_campaigns_and_leaderships() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let leadership = elected(&candidate(&ours, "a")).await;
     let campaign = candidate(&theirs, "b");
@@ -329,7 +330,7 @@ async fn shutdown_ends_campaigns_and_leaderships() {
 /// The nodes do not report an eviction, so only the replies to `proclaim` show the loss.
 #[tokio::test(start_paused = true)]
 async fn run_campaigns_again_after_proclaim_has_returned_lost() {
-    let (nodes, terms) = (MemoryNodes::new(3), AtomicU32::new(0));
+    let (nodes, terms) = (memory_nodes(3), AtomicU32::new(0));
     let leading = candidate(&nodes.redlock(), "a").run(async |leader| {
         if terms.fetch_add(1, Ordering::Relaxed) == 0 {
             sleep(ms(500)).await;

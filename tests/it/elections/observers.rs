@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, SILENT, UnlessHeld, over, promptly, until};
+use harness::{Cluster, SILENT, UnlessHeld, memory_nodes, over, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, Election, Leader, LeaderChange, ProclaimError, Redlock};
 use tokio::sync::watch;
@@ -75,10 +75,8 @@ async fn followers_see_each_change_within_milliseconds(backend: Backend) {
     let builder = || nodes.builder().ttl(HOUR).max_ttl(HOUR);
     let (a, b, reader) =
         tokio::join!(connected(builder()), connected(builder()), connected(builder().read_only()));
-    if backend == Backend::Memory {
-        // So that the measured time has no wait for the new namespace.
-        a.bootstrap().await.expect("all nodes run");
-    }
+    // Otherwise, the first election of the namespace would wait for an hour.
+    a.bootstrap().await.expect("all nodes run");
     let start = Instant::now();
     hand_over(&a, &b, &reader, HOUR).await;
     assert!(backend == Backend::Redis || start.elapsed() < ms(30), "{:?}", start.elapsed());
@@ -137,7 +135,7 @@ async fn leader_is_found_as_soon_as_campaign_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_that_ends_before_it_is_published_is_not_returned() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
     let election = redlock.election("job");
     // The first election prepares the client, so that each later one takes two round trips.
@@ -165,7 +163,7 @@ fn leader(change: LeaderChange) -> Leader {
 
 #[tokio::test(start_paused = true)]
 async fn observer_reports_each_leader_and_each_gap() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (a, b, c) = (nodes.redlock(), nodes.redlock(), nodes.redlock());
     let mut observer = looking(&c).observe().expect("valid settings");
     let (first, second) = (candidate(&a, "a").metadata("rack 4"), candidate(&b, "b"));
@@ -204,7 +202,7 @@ async fn observer_reports_each_leader_and_each_gap() {
 
 #[tokio::test(start_paused = true)]
 async fn isolated_observer_reports_no_leader_after_the_lease() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let mut observer = looking(&theirs).observe().expect("valid settings");
     let leadership = elected(&candidate(&ours, "a")).await;
@@ -224,7 +222,7 @@ async fn isolated_observer_reports_no_leader_after_the_lease() {
 /// Without answers, the observer cannot know whether a client leads.
 #[tokio::test(start_paused = true)]
 async fn observer_without_a_majority_waits_for_a_lease() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let leadership = elected(&candidate(&ours, "a")).await;
     let mut observer = looking(&theirs).observe().expect("valid settings");
@@ -237,7 +235,7 @@ async fn observer_without_a_majority_waits_for_a_lease() {
 /// A key does not make a client a leader. Only elected clients write the record of a leader.
 #[tokio::test(start_paused = true)]
 async fn lock_holder_without_an_election_is_not_a_leader() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let looks_on = looking(&theirs);
     let is_no_leader = async || {
@@ -267,7 +265,7 @@ async fn lock_holder_without_an_election_is_not_a_leader() {
 /// While a new text spreads, an observer may read the previous one again. The observer must not report the old text.
 #[tokio::test(start_paused = true)]
 async fn observer_does_not_report_an_older_proclamation_again() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let mut observer = looking(&theirs).observe().expect("valid settings");
     let leadership = elected(&candidate(&ours, "a")).await;
@@ -286,7 +284,7 @@ async fn observer_does_not_report_an_older_proclamation_again() {
 /// A minority of the nodes may have missed the record, or lost it.
 #[tokio::test(start_paused = true)]
 async fn leader_is_reported_while_a_majority_has_its_record() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let looks_on = looking(&theirs);
     nodes.stop(0);
@@ -339,7 +337,7 @@ async fn unpolled_proclaim_blocks_no_later_publication() {
 /// Each wake-up without a leader doubles the pause.
 #[tokio::test(start_paused = true)]
 async fn observer_with_the_longest_poll_interval_does_not_panic() {
-    let election = looking(&MemoryNodes::new(1).redlock()).poll_interval(Duration::MAX);
+    let election = looking(&memory_nodes(1).redlock()).poll_interval(Duration::MAX);
     let mut observer = election.observe().expect("valid settings");
     assert_eq!(observer.changed().await, LeaderChange::NoLeader);
     for _ in 0..100 {
@@ -355,6 +353,7 @@ async fn observers_of_one_client_share_their_polls() {
     const OBSERVERS: u64 = 200;
     let cluster = Cluster::start(1).await;
     let client = async || connected(cluster.builder().ttl(HOUR).max_ttl(HOUR)).await;
+    client().await.bootstrap().await.expect("no lock is held");
     let leadership = promptly(client().await.election("job").campaign()).await.expect("elected");
     let election = client().await.election("job").poll_interval(ms(100));
     let followers: Vec<_> = (0..OBSERVERS).map(|_| Follower::start(&election)).collect();
@@ -376,7 +375,7 @@ async fn observers_of_one_client_share_their_polls() {
 /// These nodes report no changes, so only the age of a poll shows that it is outdated.
 #[tokio::test(start_paused = true)]
 async fn observer_uses_no_old_poll_of_another_one() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let election = nodes.redlock().election("job");
     let [mut early, mut other] = [(); 2].map(|()| election.observe().expect("valid"));
     let first = nodes.redlock().election("job").campaign().await.expect("elected");
@@ -393,7 +392,7 @@ async fn observer_uses_no_old_poll_of_another_one() {
 
 #[tokio::test(start_paused = true)]
 async fn observer_that_is_not_polled_delays_no_other_one() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let election = nodes.redlock().election("job");
     let [mut stuck, mut other] = [(); 2].map(|()| election.observe().expect("valid"));
     assert_eq!(other.changed().await, LeaderChange::NoLeader);
@@ -407,7 +406,7 @@ async fn observer_that_is_not_polled_delays_no_other_one() {
 
 #[tokio::test(start_paused = true)]
 async fn woken_observer_uses_no_earlier_poll_of_another_one() {
-    let election = MemoryNodes::new(3).redlock().election("job");
+    let election = memory_nodes(3).redlock().election("job");
     let leadership = election.campaign().await.expect("elected");
     let [mut woken, mut other] = [(); 2].map(|()| election.observe().expect("valid"));
     assert_eq!(woken.changed().await, other.changed().await);

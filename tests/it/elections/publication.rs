@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::{Cluster, promptly, until};
+use harness::{Cluster, memory_nodes, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{Election, FencingToken, InspectError, LeaderChange, ProclaimError, Redlock};
 use tokio::time::{Instant, sleep};
@@ -74,7 +74,7 @@ async fn assert_known_after(
 
 #[tokio::test(start_paused = true)]
 async fn failed_first_publication_is_repeated_within_a_second() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let election = client(&nodes).await.election("job");
     // The first election prepares the client, so that the next one wins its lock in one round trip.
     drop(election.campaign().await.expect("elected"));
@@ -96,7 +96,7 @@ async fn failed_first_publication_is_repeated_within_a_second() {
 #[tokio::test(start_paused = true)]
 async fn failed_proclaim_is_repeated_within_a_second() {
     for count in [1, 3] {
-        let nodes = MemoryNodes::new(count);
+        let nodes = memory_nodes(count);
         let election = client(&nodes).await.election("job");
         let leadership = election.campaign().await.expect("elected");
         sleep(secs(5)).await;
@@ -117,6 +117,7 @@ async fn refused_publication_is_repeated_once_a_second_until_stored() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     let redlock = connected(cluster.builder().ttl(HOUR).max_ttl(HOUR)).await;
+    redlock.bootstrap().await.expect("no lock is held");
     let leadership = promptly(redlock.election("job").campaign()).await.expect("elected");
     let scripts = async || server.calls("evalsha").await + server.calls("eval").await;
 
@@ -155,7 +156,7 @@ async fn leader_whose_term_a_full_server_refuses_is_an_error() {
 #[tokio::test(start_paused = true)]
 async fn question_during_a_campaign_is_no_error() {
     for millis in 0..100 {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let (candidate, asker) = (client(&nodes).await.election("job"), client(&nodes).await.election("job"));
         (0..3).for_each(|node| nodes.delay(node, ms(10)));
         let asked = async {
@@ -171,7 +172,7 @@ async fn question_during_a_campaign_is_no_error() {
 #[tokio::test(start_paused = true)]
 async fn question_after_the_death_of_a_leader_is_no_error() {
     for tenths in 0..10 {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let (dying, asker) = (client(&nodes).await, client(&nodes).await.election("job"));
         let election = dying.election("job").lease(secs(30)).retry(secs(1));
         let _leadership = election.campaign().await.expect("elected");

@@ -1,6 +1,6 @@
 //! Clients with new settings, before and after `reconfigure`. `servers/reconfigure.rs` has the whole procedures.
 
-use harness::{Cluster, LONG_TTL, UnlessHeld, promptly};
+use harness::{Cluster, LONG_TTL, UnlessHeld, memory_nodes, promptly};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, AnyLock, Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep, timeout};
@@ -57,7 +57,7 @@ async fn refusal_with_the_setting_is_an_outage_with_its_cause() {
 
 #[tokio::test(start_paused = true)]
 async fn other_refusals_stay_final_with_the_setting() {
-    let client = connected(MemoryNodes::new(3).builder().wait_for_reconfigure().read_only()).await;
+    let client = connected(memory_nodes(3).builder().wait_for_reconfigure().read_only()).await;
     let result = promptly(client.election("e").campaign()).await;
     assert!(matches!(result, Err(AcquireError::Refused(_))), "{result:?}");
 }

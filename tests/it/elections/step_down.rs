@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use redlock_quorum::testing::MemoryNodes;
+use harness::memory_nodes;
 use tokio::time::{Instant, sleep};
 
 /// Several times the ttl, so that a lock only lasts this long if it is renewed.
@@ -11,7 +11,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(start_paused = true)]
 async fn holder_and_leader_keep_their_locks_until_they_finish() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let holder = tokio::spawn(redlock.mutex_all(["a", "b"]).run(async |lock| {
         lock.shutting_down().await;
@@ -34,7 +34,7 @@ async fn holder_and_leader_keep_their_locks_until_they_finish() {
 
 #[tokio::test(start_paused = true)]
 async fn holder_that_ignores_the_signal_loses_its_lock_at_the_timeout() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let guard = redlock.mutex("a").acquire().await.expect("free");
     assert!(!guard.is_shutting_down());
     let start = Instant::now();
@@ -49,7 +49,7 @@ async fn holder_that_ignores_the_signal_loses_its_lock_at_the_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn loss_is_no_step_down_signal() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let leadership = nodes.redlock().election("a").campaign().await.expect("elected");
     nodes.lose("a");
     leadership.lost().await;
@@ -61,7 +61,7 @@ async fn loss_is_no_step_down_signal() {
 fn blocking_holder_and_leader_wake_at_the_shutdown() {
     use harness::PROMPT;
 
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.builder().ttl(MINUTE).max_ttl(MINUTE).connect_blocking().expect("in memory");
     let guard = redlock.mutex("a").acquire().expect("free");
     let leadership = redlock.election("b").campaign().expect("elected");

@@ -1,5 +1,6 @@
 //! The clocks of the nodes run fast or slow, or jump. `locks/fenced.rs` lets the clocks of real servers jump.
 
+use harness::memory_nodes;
 use redlock_quorum::Renewal;
 use redlock_quorum::testing::{MemoryNodes, Skew};
 use tokio::time::sleep;
@@ -15,7 +16,7 @@ fn keys(nodes: &MemoryNodes) -> usize {
 #[tokio::test(start_paused = true)]
 async fn clocks_within_the_drift_never_expire_a_valid_lock() {
     for rate in [-10_000, 10_000] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         (0..3).for_each(|node| nodes.skew(node, Skew::PartsPerMillion(rate)));
         let guard = nodes.redlock().mutex("a").renewal(Renewal::Never).acquire().await.expect("free");
         sleep(guard.remaining() - ms(1)).await;
@@ -25,7 +26,7 @@ async fn clocks_within_the_drift_never_expire_a_valid_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn clocks_beyond_the_drift_allow_two_holders() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     nodes.skew(0, Skew::PartsPerMillion(1_000_000));
     nodes.skew(1, Skew::PartsPerMillion(1_000_000));
@@ -51,7 +52,7 @@ async fn clocks_beyond_the_drift_allow_two_holders() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_clocks_only_delay_other_clients() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let theirs = nodes.redlock();
     nodes.hold("a", secs(1));
     nodes.skew(0, Skew::Back(secs(5)));

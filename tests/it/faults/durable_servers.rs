@@ -6,7 +6,7 @@ use futures::future::join;
 use harness::pausable::PausableClient;
 use harness::proxy::{Direction, Proxy};
 use harness::rewriter::{CLOSE, Rewriter};
-use harness::{SHORT_TTL, Server, UnlessHeld, is_redis_6, over, promptly, until};
+use harness::{SHORT_TTL, Server, UnlessHeld, is_redis_6, over, promptly, unprotected, until};
 use redlock_quorum::{AcquireError, Guard, NodeConfig, Redlock, RedlockBuilder, Severity};
 
 use super::data_loss::ON_A_VOLUME;
@@ -224,7 +224,7 @@ async fn denied_config_get_gives_a_notice_and_no_wait() {
     assert!(finding.what().contains("appendfsync_always") && finding.advice().contains("+config|get"));
 
     let without_option = NodeConfig::new(server.address()).username("locks").password("secret");
-    assert_eq!(connected(over([without_option])).await.diagnose().await.findings(), []);
+    assert_eq!(connected(unprotected(over([without_option]))).await.diagnose().await.findings(), []);
 }
 
 /// Such a client cannot see whether the server has started with its data.

@@ -6,10 +6,12 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::Duration;
 
-use harness::{Cluster, LONG_TTL, SHORT_WAIT, UnlessHeld, promptly, until, until_all_have_answered};
+use harness::{
+    Cluster, LONG_TTL, SHORT_WAIT, UnlessHeld, promptly, unprotected, until, until_all_have_answered,
+};
 use redlock_quorum::{AcquireError, Redlock, RedlockBuilder};
 
-use crate::common::{all_vote, type_into, until_all_grant};
+use crate::common::{all_vote, connected, type_into, until_all_grant};
 
 const KEY: &str = "redlock:job";
 
@@ -99,7 +101,7 @@ async fn permanent_refusal_fails_at_once_and_names_the_remedy() {
 #[tokio::test]
 async fn client_of_a_server_that_becomes_a_replica_connects_again() {
     let cluster = Cluster::start(1).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(unprotected(cluster.builder())).await;
     cluster.servers[0].type_in::<()>("REPLICAOF 127.0.0.1 1").await;
     let mutex = redlock.mutex("job").wait_forever();
     let waiting = tokio::spawn(async move { mutex.acquire().await });
@@ -277,7 +279,7 @@ async fn server_without_free_connections_is_down_with_a_reason() {
 #[tokio::test]
 async fn server_loading_its_data_cannot_vote() {
     let mut cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(unprotected(cluster.builder())).await;
     make_it_read_slowly(&mut cluster).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("two of three nodes are sufficient");
     until_all_have_answered(&guard).await;

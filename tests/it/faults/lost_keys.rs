@@ -5,13 +5,12 @@ use std::time::Duration;
 use harness::judge::Moment;
 use harness::storm::seed;
 use harness::trouble::LOGGED;
-use harness::{Cluster, LONG_TTL, SHORT_TTL, Server, promptly};
+use harness::{Cluster, LONG_TTL, SHORT_TTL, Server, memory_nodes, promptly, unprotected};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::Renewal;
-use redlock_quorum::testing::MemoryNodes;
 
-use crate::common::{acquired, in_the_end, released, until_key_on_nodes};
+use crate::common::{acquired, connected, in_the_end, released, until_key_on_nodes};
 
 const KEY: &str = "redlock:job";
 
@@ -42,7 +41,8 @@ async fn lock_that_loses_random_keys_is_repaired_by_extend() {
 #[tokio::test]
 async fn lock_evicted_by_a_majority_is_lost_and_free_again() {
     let cluster = Cluster::start(3).await;
-    let (ours, theirs) = (cluster.redlock().await, cluster.redlock().await);
+    let (ours, theirs) =
+        (connected(unprotected(cluster.builder())).await, connected(unprotected(cluster.builder())).await);
     let guard = acquired(ours.mutex("job").ttl(LONG_TTL)).await;
     until_key_on_nodes(&cluster, 3).await;
     for server in &cluster.servers[..2] {
@@ -77,7 +77,8 @@ async fn renewal_without_tracking_finds_a_deleted_lock() {
 async fn released_key_restored_from_a_log_expires_with_its_ttl() {
     const LONGER: Duration = Duration::from_secs(10);
     let mut cluster = Cluster::start_with(3, &LOGGED).await;
-    let (ours, theirs) = (cluster.redlock().await, cluster.redlock().await);
+    let (ours, theirs) =
+        (connected(unprotected(cluster.builder())).await, connected(unprotected(cluster.builder())).await);
     let guard = acquired(ours.mutex("job").ttl(LONGER)).await;
     until_key_on_nodes(&cluster, 3).await;
     let with_the_key: Vec<u64> = cluster.servers.iter().map(Server::log_length).collect();
@@ -98,7 +99,7 @@ async fn released_key_restored_from_a_log_expires_with_its_ttl() {
 /// Guarantee: Failed nodes
 #[tokio::test(start_paused = true)]
 async fn winner_with_a_bare_majority_survives_a_restart_before_its_first_renewal() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     // The key of a competitor, which rolls it back.
     nodes.hold("a", Duration::from_secs(60));
     (0..2).for_each(|node| nodes.lose_on(node, "a"));

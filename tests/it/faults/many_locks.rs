@@ -63,7 +63,7 @@ async fn rolling_restart_loses_none_of_a_thousand_locks() {
     let (ours, theirs) = (client(&cluster).await, client(&cluster).await);
     all_vote(&ours).await;
     let guards = a_thousand(&ours).await;
-    for (node, server) in cluster.servers.iter_mut().enumerate() {
+    for server in &mut cluster.servers {
         server.kill();
         // Longer than the ttl, so that every valid lock has been extended by the other two nodes.
         sleep(TTL + TTL / 4).await;

@@ -12,14 +12,16 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, LONG_TTL, PROMPT, SHORT_TTL, Server, UnlessHeld, promptly, renewed, until};
+use harness::{
+    Cluster, LONG_TTL, PROMPT, SHORT_TTL, Server, UnlessHeld, promptly, renewed, unprotected, until,
+};
 use redlock_quorum::RestartProtection::Off;
 use redlock_quorum::{
     AcquireError, Guard, Inspection, Mutex, Once, OnceJob, Redlock, Renewal, RunError, Skipped,
 };
 use tokio::time::sleep;
 
-use crate::common::{RELEASE_SCRIPT, acquired, ms, reserved_mutex, reset_stats, type_into};
+use crate::common::{RELEASE_SCRIPT, acquired, counted_client, ms, reserved_mutex, reset_stats, type_into};
 
 const NODES: usize = 3;
 
@@ -369,21 +371,22 @@ async fn diagnose_reports_a_missing_script_until_it_is_loaded() {
 /// Hundreds of clients can reconnect at once, and compiling the scripts would be most of the work of the server.
 #[tokio::test]
 async fn scripts_are_loaded_once_for_each_server_process() {
+    // With restart protection, a client loads one more script after a restart.
     let mut cluster = Cluster::start(1).await;
     let received = async |server: &Server| -> u64 {
         server.info("stats", "total_net_input_bytes").await.parse().expect("a number")
     };
     let scripts = async |server: &Server| server.info("memory", "number_of_cached_scripts").await;
-    let first = cluster.redlock().await;
+    let first = counted_client(unprotected(cluster.builder())).await;
     let (before, all) = (received(&cluster.servers[0]).await, scripts(&cluster.servers[0]).await);
-    let _second = cluster.redlock().await;
+    let _second = counted_client(unprotected(cluster.builder())).await;
     let handshake = received(&cluster.servers[0]).await - before;
     assert!(handshake < 2_000, "the second client has sent {handshake} bytes");
 
     cluster.servers[0].restart_empty().await;
     until("all scripts after a restart", async || scripts(&cluster.servers[0]).await == all).await;
     cluster.servers[0].type_in::<()>("SCRIPT FLUSH").await;
-    let _third = cluster.redlock().await;
+    let _third = counted_client(unprotected(cluster.builder())).await;
     assert_eq!(scripts(&cluster.servers[0]).await, all, "after a flush");
     drop(first);
 }

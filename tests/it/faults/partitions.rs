@@ -22,11 +22,7 @@ use crate::common::{
     until_all_grant, until_key_on_nodes,
 };
 
-on_both!(
-    lock_survives_a_partition_for_a_quarter_of_its_ttl,
-    isolated_client_loses_the_lock_and_another_acquires_it,
-    grant_with_a_lost_reply_is_rolled_back
-);
+on_both!(isolated_client_loses_the_lock_and_another_acquires_it, grant_with_a_lost_reply_is_rolled_back);
 
 const KEY: &str = "redlock:job";
 
@@ -37,8 +33,9 @@ async fn two_over(cluster: &Cluster) -> (Vec<Proxy>, Redlock, Redlock) {
     (proxies, ours, cluster.redlock().await)
 }
 
-async fn lock_survives_a_partition_for_a_quarter_of_its_ttl(backend: Backend) {
-    let (nodes, ttl) = (backend.start(3).await, SHORT_TTL * 2);
+#[tokio::test(start_paused = true)]
+async fn lock_survives_a_partition_for_a_quarter_of_its_ttl() {
+    let (nodes, ttl) = (Backend::Memory.start(3).await, SHORT_TTL * 2);
     let (redlock, network) = nodes.remote_client().await;
     let guard = acquired(redlock.mutex("a").ttl(ttl)).await;
     network.partition(0..2, Partition::CommandsHeld);

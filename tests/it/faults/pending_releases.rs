@@ -1,6 +1,6 @@
 //! A release that a node has missed or refused is repeated, so that no key is left.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use harness::{Cluster, LONG_TTL, promptly, until, until_all_have_answered};
@@ -217,11 +217,15 @@ async fn many_refused_releases_are_repeated_at_a_limited_rate() {
     };
     // Each release is first sent with the wait list, and then without it.
     until("two refusals of each release", async || refusals().await >= 4_000).await;
-    let before = refusals().await;
+    let (start, before) = (Instant::now(), refusals().await);
     // If all releases were repeated after each node timeout, there would be 20 000 calls.
     tokio::time::sleep(node_timeout * 10).await;
     let asked = refusals().await - before;
-    assert!(asked < 100, "asked {asked} times");
+    assert!(
+        u128::from(asked) < start.elapsed().as_millis() / 20,
+        "asked {asked} times in {:?}",
+        start.elapsed()
+    );
 
     type_into(&cluster.servers, &["ACL SETUSER default +eval +evalsha"]).await;
     cluster.assert_nothing_left().await;

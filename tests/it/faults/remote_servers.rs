@@ -26,9 +26,15 @@ fn by_default(nodes: &str) -> RedlockBuilder {
     Redlock::builder().nodes(nodes)
 }
 
-/// The first holder need not wait for the new servers.
+/// The first holder need not wait for the marker of its `max_ttl`.
 async fn first_client(nodes: &str) -> Redlock {
     connected(by_default(nodes).restart_protection(RestartProtection::Off)).await
+}
+
+async fn new_server_on(host: &Host) -> Server {
+    let mut server = Server::start_on(host).await;
+    server.restart_empty().await;
+    server
 }
 
 async fn replace(host: &Host, server: &mut Server) {
@@ -134,7 +140,7 @@ async fn connect_waits_for_servers_that_start_one_after_the_other() {
     let hosts = [host(), host(), host()];
     let servers = join_all(hosts.iter().zip([0, 2, 4]).map(async |(host, delay)| {
         sleep(secs(delay)).await;
-        Server::start_on(host).await
+        new_server_on(host).await
     }));
     let cluster = Cluster { servers: servers.await };
     assert_tries_work_after_connect(by_default(&cluster.addresses().join(","))).await;
@@ -147,10 +153,7 @@ async fn connect_waits_for_the_remote_master_of_a_local_sentinel() {
     let mut master = Server::start_on(&host).await;
     let sentinel = Sentinel::start(&master, 1, PROMPT, |_, _| Vec::new()).await;
     let address = sentinels::address([&sentinel]);
-    until("the Sentinel names its master", async || {
-        by_default(&address).restart_protection(RestartProtection::Off).connect().await.is_ok()
-    })
-    .await;
+    until("the Sentinel names its master", async || by_default(&address).connect().await.is_ok()).await;
     master.restart_empty().await;
     assert_tries_work_after_connect(by_default(&address)).await;
 }
@@ -159,7 +162,7 @@ async fn connect_waits_for_the_remote_master_of_a_local_sentinel() {
 #[ignore = "needs network namespaces"]
 async fn connect_timeout_does_not_limit_the_wait() {
     let host = host();
-    let server = Server::start_on(&host).await;
+    let server = new_server_on(&host).await;
     let builder = by_default(&server.address()).connect_timeout(secs(3));
     assert_tries_work_after_connect(builder).await;
 }
@@ -168,7 +171,7 @@ async fn connect_timeout_does_not_limit_the_wait() {
 #[ignore = "needs network namespaces"]
 async fn connect_does_not_wait_for_a_long_max_ttl() {
     let host = host();
-    let server = Server::start_on(&host).await;
+    let server = new_server_on(&host).await;
     let redlock = connected(by_default(&server.address()).max_ttl(secs(600))).await;
     let ready_in = redlock.diagnose().await.nodes()[0].ready_in();
     assert!(ready_in > Some(secs(592)), "{ready_in:?}");

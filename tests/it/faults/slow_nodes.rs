@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, UnlessHeld, promptly, until};
+use harness::{Cluster, UnlessHeld, memory_nodes, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
-use redlock_quorum::{AcquireError, AnyLock, Redlock, RedlockBuilder, RestartProtection, RunError};
+use redlock_quorum::{AcquireError, AnyLock, Redlock, RedlockBuilder, RunError};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ms, proxies_before};
@@ -79,7 +79,7 @@ async fn fenced_lock_and_leader_can_use_two_long_round_trips() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_quorum_fails_after_its_timeout_or_the_limit_of_the_user() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..2).for_each(|node| nodes.stall(node));
     let hard = nodes.builder().node_timeout(ms(300)).connect().await.expect("valid settings");
     for (redlock, timeout) in [(nodes.redlock(), QUORUM_TIMEOUT), (hard, ms(300))] {
@@ -96,7 +96,7 @@ async fn silent_quorum_fails_after_its_timeout_or_the_limit_of_the_user() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_minority_delays_a_call_only_for_the_node_timeout() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     nodes.stall(0);
     let (redlock, start) = (nodes.redlock(), Instant::now());
     assert_eq!(redlock.diagnose().await.voting(), 2);
@@ -105,7 +105,7 @@ async fn silent_minority_delays_a_call_only_for_the_node_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn job_on_a_silent_server_keeps_its_timeout() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     nodes.stall(0);
     let (job, start) = (nodes.redlock().once("a").slot("1").acquire_timeout(ms(500)), Instant::now());
     let error = job.run(async |_| ()).await.expect_err("no quorum");
@@ -132,7 +132,7 @@ async fn flapping_node_beside_distant_ones_starves_no_renewal() {
 /// Guarantee: Reported loss
 #[tokio::test(start_paused = true)]
 async fn replies_after_the_loss_revive_no_lock() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let guard = redlock.mutex("a").await.expect("free");
     (0..3).for_each(|node| nodes.delay(node, ms(6_000)));
@@ -143,7 +143,7 @@ async fn replies_after_the_loss_revive_no_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn timeout_of_a_process_that_did_not_run_does_not_blame_the_network() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
     nodes.partition(&redlock, [0], Partition::AnswersLost);
     let mut call = Box::pin(redlock.mutex("a").try_acquire());
@@ -171,7 +171,7 @@ impl Behind {
 
     fn builder(&self) -> RedlockBuilder {
         let nodes: Vec<_> = self.proxies.iter().map(Proxy::address).collect();
-        Redlock::builder().nodes(nodes).restart_protection(RestartProtection::Off)
+        Redlock::builder().nodes(nodes)
     }
 
     async fn redlock(&self) -> Redlock {

@@ -10,7 +10,8 @@ use harness::judge::assert_no_violation;
 use harness::load::Witness;
 use harness::proxy::Proxy;
 use harness::{
-    Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, Server, UnlessHeld, promptly, until, until_all_have_answered,
+    Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, Server, UnlessHeld, promptly, unprotected, until,
+    until_all_have_answered,
 };
 use redlock_quorum::{AcquireError, ExtendError, Mutex, Redlock, ReleaseError};
 use tokio::time::{Instant, sleep};
@@ -58,7 +59,7 @@ async fn everything_works_without(away: usize, nodes: usize, fault: Fault) {
 async fn lock_survives_changing_failures_of_a_minority(backend: Backend) {
     for (count, minority) in [(3, 1), (5, 2)] {
         let (mut nodes, majority) = (backend.start(count).await, count - minority);
-        let (ours, theirs) = (nodes.redlock().await, nodes.redlock().await);
+        let (ours, theirs) = (nodes.client_for_restarts().await, nodes.client_for_restarts().await);
         nodes.fail(0..minority, Fault::Refused);
         let guard = acquired(ours.mutex("a").ttl(backend.short_ttl())).await;
         let votes = || (guard.acquire_report().granted(), guard.acquire_report().unknown());
@@ -112,7 +113,7 @@ async fn call_without_a_majority_fails_with_reasons_and_leaves_no_keys(backend: 
 
 async fn call_fails_and_says_why(backend: Backend, count: usize, failed: Range<usize>, fault: Fault) {
     let mut nodes = backend.start(count).await;
-    let (redlock, timeout) = (nodes.redlock().await, backend.pick(secs(3), SHORT_WAIT));
+    let (redlock, timeout) = (nodes.client_for_restarts().await, backend.pick(secs(3), SHORT_WAIT));
     nodes.fail(failed.clone(), fault);
 
     let start = Instant::now();
@@ -224,9 +225,9 @@ async fn killed_majority_ends_the_lock_and_grants_again_later() {
 #[tokio::test]
 async fn nodes_restarted_one_by_one_are_used_again() {
     let mut cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
-    for node in 0..3 {
-        cluster.servers[node].restart_empty().await;
+    let redlock = connected(unprotected(cluster.builder())).await;
+    for server in &mut cluster.servers {
+        server.restart_empty().await;
         until("three nodes that can vote", async || all_grant(&redlock).await).await;
     }
     let waits = (0..3).map(|job| redlock.mutex(format!("job-{job}")).into_future());

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::{join, join_all};
+use harness::age::NAMESPACE;
 use harness::cluster::RedisCluster;
 use harness::rewriter::Rewriter;
 use harness::{PROMPT, SHORT_TTL, Server, is_redis_6, promptly, until};
@@ -25,6 +26,12 @@ const EVICTING: [&str; 4] = ["--maxmemory", "8mb", "--maxmemory-policy", "volati
 /// Default settings, except for a shorter wait.
 fn builder(node: impl Into<NodeConfig>) -> RedlockBuilder {
     Redlock::builder().nodes(node.into()).ttl(SHORT_TTL).max_ttl(SHORT_TTL)
+}
+
+async fn evicting_server() -> Server {
+    let server = Server::start_with(&EVICTING).await;
+    server.age(NAMESPACE, SHORT_TTL).await;
+    server
 }
 
 /// Connects a client for which the server can vote, also for fenced locks.
@@ -84,7 +91,7 @@ async fn assert_granted_only_after(rival: &Redlock, valid_until: Instant) {
 #[tokio::test]
 async fn flush_or_swap_gives_no_lock_until_the_lost_ones_have_ended() {
     let scenario = async |loss: &str| {
-        let server = Server::start().await;
+        let server = Server::start_for(SHORT_TTL).await;
         // The other database has a witness, too.
         let other_database = connected(builder(format!("redis://{}/1", server.address())));
         let (holder, _other) = join(voting_client(builder(server.address())), other_database).await;
@@ -103,7 +110,7 @@ async fn flush_or_swap_gives_no_lock_until_the_lost_ones_have_ended() {
 /// Guarantee: Restart protection
 #[tokio::test]
 async fn eviction_stops_new_locks_but_no_renewal() {
-    let server = Server::start_with(&EVICTING).await;
+    let server = evicting_server().await;
     let redlock = voting_client(builder(server.address())).await;
     assert!(promptly(try_each_kind(&redlock)).await.iter().all(Option::is_none), "with free memory");
     let guard = promptly(redlock.mutex("held").acquire()).await.expect("free");
@@ -128,7 +135,7 @@ async fn eviction_stops_new_locks_but_no_renewal() {
 /// The client has last looked when the server could not evict.
 #[tokio::test]
 async fn eviction_that_is_turned_on_later_is_noticed() {
-    let server = Server::start().await;
+    let server = Server::start_for(SHORT_TTL).await;
     let redlock = voting_client(builder(server.address())).await;
     server.type_in::<()>("CONFIG SET maxmemory-policy volatile-ttl").await;
     server.type_in::<()>("CONFIG SET maxmemory 8mb").await;
@@ -140,7 +147,7 @@ async fn eviction_that_is_turned_on_later_is_noticed() {
 
 #[tokio::test]
 async fn idle_client_replaces_the_witness_so_that_its_next_try_works() {
-    let server = Server::start().await;
+    let server = Server::start_for(SHORT_TTL).await;
     let redlock = voting_client(builder(server.address())).await;
     server.type_in::<()>("FLUSHDB").await;
     until("a new witness", async || server.value(WITNESS).await.is_some()).await;
@@ -152,7 +159,8 @@ async fn idle_client_replaces_the_witness_so_that_its_next_try_works() {
 
 #[tokio::test]
 async fn allow_eviction_uses_no_witness_on_an_evicting_server() {
-    let server = Server::start_with(&EVICTING).await;
+    let server = evicting_server().await;
+    server.delete(WITNESS).await;
     let redlock = voting_client(builder(server.address()).allow_eviction()).await;
     evict_one_key(&server).await;
     assert!(promptly(try_each_kind(&redlock)).await.iter().all(Option::is_none));
@@ -168,7 +176,7 @@ async fn until_old(server: &Server) {
 
 /// Returns a server that no client has used, and that is older than `max_ttl`.
 async fn old_server() -> Server {
-    let server = Server::start().await;
+    let server = Server::start_unused(&[]).await;
     until_old(&server).await;
     server
 }
@@ -212,7 +220,7 @@ async fn first_lock_waits_after_a_flush_that_the_statistics_miss() {
 /// A slot can come from a master that was flushed, which the statistics of this one do not show.
 #[tokio::test]
 async fn first_lock_on_an_old_cluster_waits() {
-    let cluster = RedisCluster::start(3, HOUR).await;
+    let cluster = RedisCluster::start_unused(3, HOUR).await;
     join_all(cluster.masters.iter().map(until_old)).await;
     let redlock = builder(cluster.address()).connect_lazy().expect("valid settings");
     until("a connection", async || redlock.diagnose().await.nodes()[0].latency().is_some()).await;
@@ -223,7 +231,7 @@ async fn first_lock_on_an_old_cluster_waits() {
 /// The statistics of a server do not show `DEL`.
 #[tokio::test]
 async fn deleted_witness_is_no_first_use_for_its_client_or_for_fenced_locks() {
-    let server = Server::start().await;
+    let server = Server::start_for(SHORT_TTL).await;
     let redlock = voting_client(builder(server.address())).await;
     server.delete(WITNESS).await;
     let newcomer = builder(server.address()).connect_lazy().expect("valid settings");
@@ -239,7 +247,7 @@ async fn deleted_witness_is_no_first_use_for_its_client_or_for_fenced_locks() {
 /// Guarantee: Restart protection
 #[tokio::test]
 async fn deleted_marker_waits_in_full_beside_an_old_witness() {
-    let server = Server::start().await;
+    let server = Server::start_for(SHORT_TTL).await;
     drop(voting_client(builder(server.address())).await);
     server.delete("redlock#node").await;
     let error = connected(builder(server.address())).await.fenced_mutex("job").try_acquire().await.err();
@@ -251,7 +259,7 @@ async fn deleted_marker_waits_in_full_beside_an_old_witness() {
 
 #[tokio::test]
 async fn mutex_and_then_election_wait_once_on_a_new_server() {
-    let server = Server::start().await;
+    let server = Server::start_new(&[]).await;
     let redlock = connected(builder(server.address())).await;
     drop(redlock.mutex("migration").try_acquire().await.expect("connect has waited"));
     match redlock.election("leader").try_campaign().await {
@@ -264,7 +272,7 @@ async fn mutex_and_then_election_wait_once_on_a_new_server() {
 /// As after `redlock status`, which has waited, but writes no witness.
 #[tokio::test]
 async fn connect_does_not_wait_for_fenced_locks_if_plain_ones_are_ready_much_earlier() {
-    let server = Server::start().await;
+    let server = Server::start_new(&[]).await;
     let uptime = async || server.info("server", "uptime_in_seconds").await.parse::<u64>().expect("a number");
     until("an almost old server", async || uptime().await >= SHORT_TTL.as_secs() - 1).await;
     let redlock = connected(builder(server.address())).await;
@@ -275,7 +283,7 @@ async fn connect_does_not_wait_for_fenced_locks_if_plain_ones_are_ready_much_ear
 
 #[tokio::test]
 async fn new_client_waits_once_after_a_flush_that_another_has_noticed() {
-    let server = Server::start().await;
+    let server = Server::start_for(SHORT_TTL).await;
     let other = voting_client(builder(server.address())).await;
     server.type_in::<()>("FLUSHDB").await;
     other.mutex("job").try_acquire().await.expect_err("the witness is gone");
@@ -288,7 +296,7 @@ async fn new_client_waits_once_after_a_flush_that_another_has_noticed() {
 
 #[tokio::test]
 async fn bootstrap_ends_the_wait_only_in_the_namespace_of_the_witness() {
-    let server = Server::start().await;
+    let server = Server::start_for(SHORT_TTL).await;
     let redlock = voting_client(builder(server.address())).await;
     server.type_in::<()>("FLUSHDB").await;
     let operator = connected(builder(server.address()).restart_protection(RestartProtection::Off)).await;
@@ -308,21 +316,21 @@ async fn read_only_client_reports_a_missing_witness_and_writes_none() {
     assert_eq!(diagnosis.voting(), 1, "{diagnosis}");
     assert!(diagnosis.to_string().contains("has no old witness key"), "{diagnosis}");
     assert!(redlock.locks("", 10).await.is_ok());
-    assert_eq!(server.keys().await, [""; 0]);
+    assert_eq!(server.all_keys().await, [""; 0]);
 }
 
 #[tokio::test]
 async fn denied_witness_is_named_and_leaves_no_key() {
-    let server = Server::start().await;
+    let server = Server::start_unused(&[]).await;
     server.type_in::<()>("ACL SETUSER narrow on >secret ~redlock:* &* +@all").await;
     let node = NodeConfig::new(server.address()).username("narrow").password("secret");
-    let redlock = connected(builder(node)).await;
+    let redlock = connected(builder(node).node_timeout(SHORT_TTL / 2)).await;
     let error = promptly(redlock.mutex("job").acquire()).await.expect_err("no witness");
     assert!(matches!(error, AcquireError::Refused(_)), "{error}");
     for text in [error.to_string(), redlock.diagnose().await.to_string()] {
         assert!(text.contains("NOPERM") && text.contains(WITNESS), "{text}");
     }
-    until("the roll-back", async || server.keys().await.is_empty()).await;
+    until("the roll-back", async || server.all_keys().await.is_empty()).await;
 
     server.type_in::<()>("ACL SETUSER narrow ~redlock#*").await;
     drop(promptly(redlock.mutex("job").wait_forever().acquire()).await.expect("the witness becomes old"));
@@ -331,7 +339,7 @@ async fn denied_witness_is_named_and_leaves_no_key() {
 
 #[tokio::test]
 async fn server_without_a_part_of_info_still_shows_a_flush() {
-    let server = Server::start().await;
+    let server = Server::start_for(SHORT_TTL).await;
     server.type_in::<()>("ACL SETUSER blind on >secret ~* &* +@all -info").await;
     let hidden =
         Rewriter::before(&server, &[("evicted_keys", "evicted_kexs"), ("maxmemory", "maxmemorx")]).await;
@@ -402,7 +410,7 @@ async fn hiding_proxy(server: &Server, restarted: &Server, picks: Picks) -> Stri
 #[tokio::test]
 async fn restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
     let scenario = async |picks: Picks| {
-        let (server, restarted) = join(Server::start(), Server::start()).await;
+        let (server, restarted) = join(Server::start_for(SHORT_TTL), Server::start_new(&[])).await;
         let proxy = hiding_proxy(&server, &restarted, picks).await;
         let (holder, rival) =
             join(voting_client(builder(server.address())), voting_client(builder(proxy))).await;
@@ -427,7 +435,7 @@ async fn restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
 /// Guarantee: Restart protection
 #[tokio::test]
 async fn missing_record_proves_nothing_for_a_period_after_an_eviction() {
-    let mut server = Server::start_with(&EVICTING).await;
+    let mut server = evicting_server().await;
     let redlock = voting_client(builder(server.address())).await;
     let (kept, evicted) =
         (redlock.once("kept").slot("v1"), redlock.once("evicted").slot("v1").remember(HOUR));
@@ -464,7 +472,7 @@ async fn missing_record_proves_nothing_for_a_period_after_an_eviction() {
 async fn flush_is_no_release_by_the_dead_holder_of_a_job() {
     const LOCK: &str = "redlock:once:report:1";
     let scenario = async |then: &str| {
-        let server = Server::start().await;
+        let server = Server::start_for(SHORT_TTL).await;
         let redlock = voting_client(builder(server.address())).await;
         server.type_in::<()>(&format!("SET {LOCK} dead PX 60000")).await;
         let before = server.calls("pttl").await;

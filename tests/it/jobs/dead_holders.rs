@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use harness::{Cluster, promptly};
+use harness::{Cluster, memory_nodes, promptly};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Once, OnceJob, Redlock, RunError, Skipped};
 use tokio::time::{Instant, sleep};
@@ -55,7 +55,7 @@ async fn look_ends_at_the_first_renewal_release_or_record() {
         (secs(1), Err(()), Skipped::Running, ms(1_300)),
         (secs(1), Ok(()), Skipped::Done, ms(1_300)),
     ] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let holder = job(&nodes.redlock()).run(async |_| {
             sleep(work).await;
             result
@@ -73,7 +73,7 @@ async fn look_ends_at_the_first_renewal_release_or_record() {
 
 #[tokio::test(start_paused = true)]
 async fn record_or_run_of_the_same_client_answers_at_once() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (redlock, begin) = (nodes.redlock(), Instant::now());
     let outer = job(&redlock).run(async |_| {
         let inner = job(&redlock).run(async |_| ()).await;
@@ -87,7 +87,7 @@ async fn record_or_run_of_the_same_client_answers_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn unpolled_call_of_the_same_client_is_no_live_holder() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.builder().node_timeout(ms(20)).connect().await.expect("in-memory nodes");
     nodes.hold("once:report:1", TTL);
     nodes.delay(0, ms(1));
@@ -99,7 +99,7 @@ async fn unpolled_call_of_the_same_client_is_no_live_holder() {
 #[tokio::test(start_paused = true)]
 async fn own_timeout_ends_the_look_with_held() {
     for timeout in [Duration::ZERO, secs(2)] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         nodes.hold("once:report:1", TTL);
         let begin = Instant::now();
         let outcome = job(&nodes.redlock()).acquire_timeout(timeout).run(async |_| ()).await;
@@ -118,7 +118,7 @@ async fn key_without_an_expiry_gives_held() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_ends_the_look() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     nodes.hold("once:report:1", TTL);
     let (redlock, begin) = (nodes.redlock(), Instant::now());
     let (outcome, _) = tokio::join!(job(&redlock).run(async |_| ()), async {
@@ -160,7 +160,7 @@ async fn loss_of_data_during_the_look_shows_no_live_holder() {
 #[tokio::test(start_paused = true)]
 async fn run_that_its_limit_stops_is_taken_over_only_with_wait() {
     for (waits, expected) in [(false, Once::Skipped(Skipped::Running)), (true, Once::Ran(()))] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let job = || nodes.redlock().once("report").slot("1").hold_at_most(secs(2));
         let stopped = job().run(|_| sleep(MINUTE)).await;
         assert!(matches!(stopped, Err(RunError::Lost(_))), "{stopped:?}");
@@ -174,7 +174,7 @@ async fn run_that_its_limit_stops_is_taken_over_only_with_wait() {
 /// The look lasts for longer than a record of this period lives, but reads the record all the time.
 #[tokio::test(start_paused = true)]
 async fn long_look_is_no_outage() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     nodes.hold("once:report", 11 * MINUTE);
     let outcome = nodes.redlock().once("report").every(MINUTE).no_overlap().run(async |_| ()).await;
     assert_eq!(outcome.expect("a quorum"), Once::Ran(()));

@@ -1,5 +1,6 @@
 //! A skipped call restores a record that a node has lost, but not one that is forgotten.
 
+use harness::memory_nodes;
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{Once, OnceJob, Redlock};
 use tokio::time::sleep;
@@ -48,7 +49,7 @@ async fn record_forgotten_during_a_skipped_call_stays_deleted() {
 #[tokio::test(start_paused = true)]
 async fn record_lost_by_one_node_after_the_other_is_restored() {
     for remembers in [false, true] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let redlock = nodes.redlock();
         assert!(runs(job(&redlock, remembers)).await);
         for node in 0..3 {
@@ -60,7 +61,7 @@ async fn record_lost_by_one_node_after_the_other_is_restored() {
 
 #[tokio::test(start_paused = true)]
 async fn record_forgotten_during_the_run_stays_deleted() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let job = nodes.redlock().once("reindex").every(MINUTE).at_most_once();
     let ran = job.clone().run(async |_| {
         job.forget().await.expect("all nodes reply");
@@ -73,7 +74,7 @@ async fn record_forgotten_during_the_run_stays_deleted() {
 /// Only the holder of the lock knows that no other call writes a new record meanwhile.
 #[tokio::test(start_paused = true)]
 async fn call_without_the_lock_extends_a_record_but_restores_none() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let job = nodes.redlock().once("migrate").slot("v42");
     assert!(runs(job.clone()).await);
     nodes.restart_empty(0);

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::pin::pin;
 
 use futures::future::join_all;
+use harness::memory_nodes;
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, Once, OnceJob, Redlock, RunError, Skipped};
 use tokio::time::{sleep, timeout};
@@ -33,7 +34,7 @@ async fn waiters_behind_a_long_run_skip_the_slot() {
 
 #[tokio::test(start_paused = true)]
 async fn long_run_without_waiters_extends_only_a_default_record() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
     for (job, records) in [(redlock.once("a").slot("1").remember(10 * MINUTE), 0), (payout(&redlock), 1)] {
         let ran = job.at_most_once().run(|_| sleep(11 * MINUTE)).await;
@@ -45,7 +46,7 @@ async fn long_run_without_waiters_extends_only_a_default_record() {
 /// Guarantee: One run of a job
 #[tokio::test(start_paused = true)]
 async fn waiter_behind_a_dead_run_with_a_long_ttl_skips_the_slot() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let client = || nodes.builder().max_ttl(HOUR).ttl(15 * MINUTE).connect_lazy().expect("valid");
     let (dying, waiter) = (client(), client());
     tokio::spawn(payout(&dying).at_most_once().run(|_| pending::<()>()));
@@ -58,7 +59,7 @@ async fn waiter_behind_a_dead_run_with_a_long_ttl_skips_the_slot() {
 #[tokio::test(start_paused = true)]
 async fn waiter_takes_over_a_long_run_that_fails() {
     for is_local in [false, true] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let first = nodes.redlock();
         let waiter = if is_local { first.clone() } else { nodes.redlock() };
         let fails = payout(&first).run(async |_| {
@@ -81,7 +82,7 @@ async fn waiter_takes_over_a_long_run_that_fails() {
 #[tokio::test(start_paused = true)]
 async fn partitioned_waiter_fails_only_if_the_record_is_gone() {
     for (minutes, is_gone) in [(8, false), (11, true)] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let (first, waiter) = (nodes.redlock(), nodes.redlock());
         let status = payout(&first).inspect().await.expect("a quorum");
         nodes.partition(&waiter, 0..2, Partition::CommandsLost);
@@ -99,7 +100,7 @@ async fn partitioned_waiter_fails_only_if_the_record_is_gone() {
 /// Guarantee: One run of a job
 #[tokio::test(start_paused = true)]
 async fn waiter_that_sleeps_until_the_record_is_gone_fails() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     tokio::spawn(payout(&nodes.redlock()).run(|_| sleep(MINUTE)));
     sleep(secs(1)).await;
     let mut waiter = pin!(payout(&nodes.redlock()).run(async |_| ()));

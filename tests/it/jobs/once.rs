@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::size::sized;
-use harness::{Cluster, Server, promptly};
+use harness::{Cluster, Server, memory_nodes, promptly};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultPlan, MemoryNodes};
@@ -20,7 +20,7 @@ const FIVE_MINUTES: Duration = secs(300);
 
 #[tokio::test(start_paused = true)]
 async fn scheduled_job_runs_once_in_each_period() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let machines: Vec<Redlock> = (0..5).map(|_| nodes.redlock()).collect();
     let runs = Cell::new(0);
     for period in 1..=3 {
@@ -41,7 +41,7 @@ async fn scheduled_job_runs_once_in_each_period() {
 #[tokio::test(start_paused = true)]
 async fn period_is_skipped_while_an_earlier_run_continues() {
     const PERIOD: Duration = secs(5);
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let machines = [nodes.redlock(), nodes.redlock()];
     let (running, starts) = (Cell::new(0), RefCell::new(Vec::new()));
     let begin = Instant::now();
@@ -64,7 +64,7 @@ async fn period_is_skipped_while_an_earlier_run_continues() {
 /// A machine that only finds out that its slot is done does not need the lock that all slots share.
 #[tokio::test(start_paused = true)]
 async fn job_without_overlap_waits_for_the_other_slot_on_request() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (first, second) = (nodes.redlock(), nodes.redlock());
     let running = Cell::new(0);
     let work = async |_lock| {
@@ -92,7 +92,7 @@ async fn job_without_overlap_waits_for_the_other_slot_on_request() {
 /// The job must stop if another machine could start the next slot.
 #[tokio::test(start_paused = true)]
 async fn job_without_overlap_stops_if_the_shared_lock_is_lost() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let job = nodes.redlock().once("import").slot("1").no_overlap();
     let ended = job.run(async |_lock| {
         nodes.lose("once:import");
@@ -103,7 +103,7 @@ async fn job_without_overlap_stops_if_the_shared_lock_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn finished_job_is_shown_and_can_be_forgotten() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (redlock, other) =
         (nodes.builder().holder("host-1").connect().await.expect("valid"), nodes.redlock());
     let job = |redlock: &Redlock| redlock.once("migrate").slot("v42");
@@ -134,7 +134,7 @@ async fn finished_job_is_shown_and_can_be_forgotten() {
 
 #[tokio::test(start_paused = true)]
 async fn other_machine_waits_and_runs_the_job_if_the_first_one_fails() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (first, second, third) = (nodes.redlock(), nodes.redlock(), nodes.redlock());
     let job = |redlock: &Redlock| redlock.once("migrate").slot("v42");
     let fails = async |_lock: LockHandle| {
@@ -167,7 +167,7 @@ async fn other_machine_waits_and_runs_the_job_if_the_first_one_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn job_that_lost_its_lock_is_stopped_and_not_recorded() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let ended = Cell::new(false);
     let stopped = redlock.once("report").slot("v1").run(async |_lock| {
@@ -187,8 +187,7 @@ async fn job_that_lost_its_lock_is_stopped_and_not_recorded() {
 #[tokio::test]
 async fn result_of_a_job_that_outlives_its_lock_is_kept() {
     const TTL: Duration = ms(100);
-    let redlock =
-        MemoryNodes::new(3).builder().ttl(TTL).max_ttl(TTL).connect().await.expect("valid settings");
+    let redlock = memory_nodes(3).builder().ttl(TTL).max_ttl(TTL).connect().await.expect("valid settings");
     let payment = redlock.once("pay").slot("v1").run(async |_lock| {
         std::thread::sleep(TTL * 2);
         Ok::<_, ()>(42)
@@ -198,7 +197,7 @@ async fn result_of_a_job_that_outlives_its_lock_is_kept() {
 
 #[tokio::test(start_paused = true)]
 async fn job_that_may_run_at_most_once_is_recorded_first() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (first, second) = (nodes.redlock(), nodes.redlock());
     let fails = async |_lock: LockHandle| Err::<(), _>("half done");
     assert_eq!(
@@ -218,7 +217,7 @@ async fn job_that_may_run_at_most_once_is_recorded_first() {
 /// All machines start the job at the same time. If each of them gave up, the job would not run at all.
 #[tokio::test(start_paused = true)]
 async fn job_runs_after_a_short_failure_of_the_server() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
     nodes.stop(0);
     let restart = async {
@@ -231,7 +230,7 @@ async fn job_runs_after_a_short_failure_of_the_server() {
 
 #[tokio::test(start_paused = true)]
 async fn success_without_a_majority_is_reported_as_not_recorded() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let result = nodes
         .redlock()
         .once("report")
@@ -245,7 +244,7 @@ async fn success_without_a_majority_is_reported_as_not_recorded() {
 /// Guarantee: One run of a job
 #[tokio::test(start_paused = true)]
 async fn last_answer_with_a_record_skips_the_job() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (first, second) = (nodes.redlock(), nodes.redlock());
     nodes.stop(0);
     assert_eq!(
@@ -262,7 +261,7 @@ async fn last_answer_with_a_record_skips_the_job() {
 
 #[tokio::test]
 async fn invalid_slot_is_refused() {
-    let job = MemoryNodes::new(1).redlock().once("report");
+    let job = memory_nodes(1).redlock().once("report");
     let error = job.clone().every(ms(1)).run(async |_lock| ()).await;
     assert_eq!(error.expect_err("invalid").to_string(), "every is 1ms, but must be at least 1s");
     for (job, expected) in [
@@ -281,7 +280,7 @@ async fn invalid_slot_is_refused() {
 
 #[tokio::test]
 async fn jobs_with_colons_in_their_names_have_their_own_slots() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     for (name, slot) in [("db:users", "v1"), ("db", "users:v1"), ("db%3Ausers", "v1")] {
         let done = redlock.once(name).slot(slot).run(async |_lock| ()).await;
         assert_eq!(done.expect("a majority"), Once::Ran(()), "{name} {slot}");
@@ -386,7 +385,7 @@ async fn one_of_twenty_clients_runs_each_slot_on_real_servers() {
 
 #[tokio::test(start_paused = true)]
 async fn waiter_behind_an_earlier_slot_runs_after_an_outage() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let job = |slot| nodes.redlock().once("import").slot(slot).no_overlap().wait();
     tokio::spawn(job("1").run(|_| sleep(FIVE_MINUTES)));
     sleep(secs(1)).await;
@@ -400,7 +399,7 @@ async fn waiter_behind_an_earlier_slot_runs_after_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn period_that_no_server_can_record_is_refused() {
-    let job = MemoryNodes::new(3).redlock().once("a");
+    let job = memory_nodes(3).redlock().once("a");
     let error = job.clone().every(Duration::MAX).run(async |_| ()).await.expect_err("too long");
     assert!(error.to_string().contains("every is") && error.to_string().contains("million years"), "{error}");
     let century = job.every(Duration::from_secs(100 * 365 * 86_400));
@@ -410,7 +409,7 @@ async fn period_that_no_server_can_record_is_refused() {
 /// The compiler easily fails to prove `Send` for futures with such types.
 #[tokio::test]
 async fn job_with_references_and_a_boxed_error_can_be_spawned() {
-    let job = MemoryNodes::new(1).redlock().once("a").slot("1");
+    let job = memory_nodes(1).redlock().once("a").slot("1");
     let task = tokio::spawn(async move {
         let text = String::from("sent");
         let ran = job.run(async |_| Ok::<&str, Box<dyn std::error::Error + Send + Sync>>(&text)).await;
@@ -421,7 +420,7 @@ async fn job_with_references_and_a_boxed_error_can_be_spawned() {
 
 #[tokio::test(start_paused = true)]
 async fn job_with_a_timeout_of_zero_waits_for_a_distant_node() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     nodes.delay(0, Duration::from_millis(300));
     let job = nodes.redlock().once("a").slot("1").acquire_timeout(Duration::ZERO);
     let outcome = job.run(async |_| ()).await;
@@ -456,7 +455,7 @@ async fn finished_job_is_recorded_and_released_without_a_poll() {
 /// With `at_most_once`, the run begins with its record, so it is like any other run that hangs.
 #[tokio::test(start_paused = true)]
 async fn job_that_is_unpolled_since_its_first_record_keeps_its_locks_until_its_limit() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let job = |slot| nodes.redlock().once("import").slot(slot).no_overlap().at_most_once();
     nodes.delay(0, ms(20));
     let mut first = Box::pin(job("1").hold_at_most(MINUTE).run(async |_| Err::<(), _>("not reached")));

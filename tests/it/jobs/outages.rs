@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, promptly, until};
+use harness::{Cluster, memory_nodes, promptly, until};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Once, RunError};
 use tokio::time::{Instant, sleep};
@@ -41,7 +41,7 @@ async fn record_is_retried_for_the_longer_of_both_ttls() {
     for (of_client, of_job, expected) in
         [(secs(10), MINUTE, Once::Ran(())), (MINUTE, secs(10), Once::NotRecorded(()))]
     {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let redlock = nodes.builder().max_ttl(MINUTE).ttl(of_client).connect_lazy().expect("valid");
         let job = redlock.once("migrate").slot("v42").ttl(of_job);
         let (result, ()) = tokio::join!(job.clone().run(async |_| nodes.stop(0)), async {
@@ -104,7 +104,7 @@ async fn job_that_does_not_start_ends_one_round_after_its_timeout() {
 /// The lock, the read and the write of the record take 150 ms each.
 #[tokio::test(start_paused = true)]
 async fn job_whose_lock_ends_while_it_is_recorded_does_not_start() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     nodes.delay(0, ms(150));
     let job = nodes.redlock().once("pay").slot("1").at_most_once().hold_at_most(ms(375)).margin(ms(5));
     let result = job.run_to_end(async |_| ()).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use harness::{Cluster, promptly, until};
+use harness::{Cluster, memory_nodes, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, Once, OnceJob, Redlock, RunError};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -31,7 +31,7 @@ async fn seconds_until_it_runs(job: &OnceJob, mut between: impl FnMut()) -> u64 
 }
 
 fn slow_nodes(count: usize) -> MemoryNodes {
-    let nodes = MemoryNodes::new(count);
+    let nodes = memory_nodes(count);
     (0..count).for_each(|node| nodes.delay(node, Duration::from_millis(100)));
     nodes
 }
@@ -92,7 +92,7 @@ async fn time_begins_after_the_job_or_before_it_with_at_most_once() {
 
 #[tokio::test]
 async fn invalid_time_is_refused_by_name() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     for (job, expected) in [
         (
             warning(&redlock).remember(Duration::from_millis(999)),

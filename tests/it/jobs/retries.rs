@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
+use harness::memory_nodes;
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, JobResult, Once, OnceJob, RunError, Skipped};
 use tokio::time::{Instant, sleep};
@@ -36,7 +37,7 @@ async fn retry_after_hold_at_most_runs_after_the_time_to_stop() {
 
 #[tokio::test(start_paused = true)]
 async fn retry_after_a_loss_in_an_outage_runs_the_job() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let job = nodes.redlock().once("report").slot("1");
     tokio::join!(run_until_stopped(&job), async {
         sleep(secs(1)).await;
@@ -84,7 +85,7 @@ async fn own_result_type_decides_whether_a_job_is_done() {
         }
     }
 
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let run = async |is_sent| redlock.once("report").slot("1").run(async |_| Sent(is_sent)).await;
     assert_eq!(run(false).await.expect("a quorum"), Once::Ran(Sent(false)));
     assert_eq!(run(true).await.expect("a quorum"), Once::Ran(Sent(true)));

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
-use harness::{Cluster, promptly};
+use harness::{Cluster, memory_nodes, promptly};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, LockHandle, Once, OnceJob, Period, Redlock, Skipped};
 use tokio::task::JoinHandle;
@@ -26,7 +26,7 @@ struct Machines {
 
 impl Machines {
     async fn new() -> Self {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let (sender, mut periods) = tokio::sync::mpsc::unbounded_channel();
         let ticks = nodes.redlock().once("clock").every(MINUTE);
         let ticks =
@@ -156,7 +156,7 @@ async fn success_is_not_repeated_although_no_node_has_recorded_it() {
 /// The job cannot be cancelled between the loss and its return, because it blocks its thread.
 #[tokio::test]
 async fn success_after_a_seen_loss_is_repeated() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     let job = redlock.once("report").every(secs(1_000_000_000)).hold_at_most(ms(200));
     let (sender, mut periods) = tokio::sync::mpsc::unbounded_channel();
     tokio::spawn(job.run_on_schedule(move |lock, period| {
@@ -188,7 +188,7 @@ async fn shutdown_ends_the_schedule_after_a_run_in_progress() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_setting_ends_the_schedule() {
-    let job = MemoryNodes::new(1).redlock().once("report");
+    let job = memory_nodes(1).redlock().once("report");
     for (job, field) in [
         (job.clone(), "every"),
         (job.clone().every(Duration::ZERO), "every"),
@@ -225,7 +225,7 @@ mod blocking {
 
     #[test]
     fn thread_retries_a_failure_and_returns_at_the_shutdown() {
-        let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("in-memory nodes");
+        let redlock = memory_nodes(1).builder().connect_blocking().expect("in-memory nodes");
         let mut periods = Vec::new();
         let ended = thread::scope(|scope| {
             redlock.once("report").every(LONG).run_on_schedule(|_, period| {
@@ -243,7 +243,7 @@ mod blocking {
 
     #[test]
     fn thread_that_hangs_after_a_loss_takes_no_lock_and_its_panic_ends_the_schedule() {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let job = || {
             let redlock = nodes.builder().ttl(secs(1)).connect_blocking().expect("in-memory nodes");
             redlock.once("report").every(LONG).hold_at_most(ms(200))

@@ -1,8 +1,8 @@
 //! Releases that a client makes at the same time share a call to each server.
 
 use futures::future::join_all;
-use harness::{Cluster, SILENT, promptly, until};
-use redlock_quorum::{ReleaseError, Renewal};
+use harness::{Cluster, SILENT, until};
+use redlock_quorum::{Guard, ReleaseError, Renewal};
 
 use crate::common::{acquired, counted_client};
 
@@ -24,7 +24,7 @@ async fn simultaneous_releases_are_sent_as_one_batch() {
             }
             server.type_in::<()>("CONFIG RESETSTAT").await;
         }
-        let outcomes = join_all(guards.into_iter().map(|guard| promptly(guard.release()))).await;
+        let outcomes = redlock.at_once(join_all(guards.into_iter().map(Guard::release))).await;
         assert!(outcomes.iter().all(|release| release.is_ok()));
         cluster.assert_nothing_left().await;
         for server in &cluster.servers {
@@ -48,7 +48,7 @@ async fn batched_releases_have_separate_results() {
     server.type_in::<()>("LPUSH redlock:list x").await;
     server.set("redlock:taken", "another").await;
     server.type_in::<()>("CONFIG RESETSTAT").await;
-    let releases = join_all(guards.into_iter().map(|guard| promptly(guard.release()))).await;
+    let releases = redlock.at_once(join_all(guards.into_iter().map(Guard::release))).await;
     assert_eq!(server.calls("evalsha").await, 1);
     let in_words = |release: &Result<(), ReleaseError>| match release {
         Ok(()) => "released".to_owned(),

@@ -1,11 +1,12 @@
-//! Extends and releases a lock in every possible state, with one to five nodes. An extension never shortens a lock, and never
+//! Extends and releases a lock in every possible state, with one and three nodes. An extension never shortens a lock, and never
 //! brings a lost one back. A release reports the correct result, and never deletes the key of another client.
 
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use harness::{Cluster, FOREIGN, LONG_TTL, Outcome, PROMPT, SHORT_TTL, outcome, promptly, until};
-use redlock_quorum::testing::MemoryNodes;
+use harness::{
+    Cluster, FOREIGN, LONG_TTL, Outcome, PROMPT, SHORT_TTL, Server, memory_nodes, outcome, promptly, until,
+};
 use redlock_quorum::{AnyLock, ExtendError, Guard, Redlock, ReleaseError, Renewal};
 use tokio::time::sleep;
 
@@ -92,39 +93,35 @@ async fn lock_states_on_one_node_give_expected_results() {
 }
 
 #[tokio::test]
-async fn lock_states_on_two_nodes_give_expected_results() {
-    plays_the_table(2).await;
-}
-
-#[tokio::test]
 async fn lock_states_on_three_nodes_give_expected_results() {
     plays_the_table(3).await;
 }
 
-#[tokio::test]
-async fn lock_states_on_four_nodes_give_expected_results() {
-    plays_the_table(4).await;
-}
-
-#[tokio::test]
-async fn lock_states_on_five_nodes_give_expected_results() {
-    plays_the_table(5).await;
-}
-
+/// Rows that wait for a ttl have their own servers, so that they wait at the same time.
 async fn plays_the_table(nodes: usize) {
-    let mut scene = Scene::over(nodes).await;
-    for (state, extension, outcome) in TABLE {
-        if scene.minority == 0 && state.needs_a_minority() {
-            continue;
-        }
-        for extensions in 0..=EXTENSIONS.len() {
-            let row = format!("N = {nodes}, {state:?}, extended {extensions} times");
-            scene.plays(&row, state, extensions, (extension, outcome)).await;
-        }
+    let mut groups = Vec::new();
+    for extensions in 0..=EXTENSIONS.len() {
+        let (expiring, others): (Vec<_>, Vec<_>) = TABLE.into_iter().partition(|(state, ..)| state.expires());
+        groups.extend(expiring.into_iter().map(|row| (vec![row], extensions)));
+        groups.push((others, extensions));
     }
+    join_all(groups.into_iter().map(async |(rows, extensions)| {
+        let mut scene = Scene::over(nodes).await;
+        for (state, extension, outcome) in rows {
+            if scene.minority > 0 || !state.needs_a_minority() {
+                let row = format!("N = {nodes}, {state:?}, extended {extensions} times");
+                scene.plays(&row, state, extensions, (extension, outcome)).await;
+            }
+        }
+    }))
+    .await;
 }
 
 impl State {
+    fn expires(self) -> bool {
+        matches!(self, State::Expired | State::ExpiredAndTakenOver)
+    }
+
     fn needs_a_minority(self) -> bool {
         use State::{
             ForeignOnAMinority, HealedAndLostElsewhere, LostOnAMinority, MinorityKilled, MinorityStopped,
@@ -171,8 +168,7 @@ impl Scene {
 
     /// Acquires the lock on all nodes.
     async fn acquired(&self, mine: &Redlock, state: State) -> Guard {
-        let expires = matches!(state, State::Expired | State::ExpiredAndTakenOver);
-        let ttl = if expires { SHORT_TTL } else { LONG_TTL };
+        let ttl = if state.expires() { SHORT_TTL } else { LONG_TTL };
         let mutex = mine.mutex("job").ttl(ttl).renewal(Renewal::Never);
         let guard = promptly(mutex.acquire()).await.expect("free");
         let all = self.cluster.servers.len();
@@ -253,7 +249,7 @@ impl Scene {
         for server in &mut self.cluster.servers {
             server.cont();
             if !server.is_running() {
-                server.restart_empty().await;
+                *server = Server::start().await;
             }
         }
         self.cluster.assert_nothing_left().await;
@@ -381,7 +377,7 @@ async fn short_extensions_of_each_kind_keep_the_lock_renewed() {
             (Renewal::WhileHeld, 3, Duration::ZERO, ms(500)),
             (Renewal::Every(secs(8)), 1, secs(7), secs(4)),
         ] {
-            let nodes = MemoryNodes::new(1);
+            let nodes = memory_nodes(1);
             nodes.delay(0, ms(200));
             let guard = kind(&nodes.redlock()).renewal(renewal).await.expect("free");
             let extend = async |_caller| {
@@ -398,7 +394,7 @@ async fn short_extensions_of_each_kind_keep_the_lock_renewed() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_extensions_each_get_their_own_result() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let guard = acquired(nodes.redlock().mutex("a").ttl(secs(2)).renewal(Renewal::Never)).await;
     nodes.delay(0, ms(100));
     let mut first = Box::pin(guard.extend(secs(3)));
@@ -412,7 +408,7 @@ async fn concurrent_extensions_each_get_their_own_result() {
 #[tokio::test(start_paused = true)]
 async fn result_of_an_extension_wakes_only_its_caller() {
     const CALLERS: usize = 300;
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let guard = acquired(nodes.redlock().mutex("job")).await;
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let calls = (0..CALLERS).map(|_| {

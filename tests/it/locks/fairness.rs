@@ -9,7 +9,7 @@ use futures::future::{join_all, try_join_all};
 use harness::pausable::PausableClient;
 use harness::proxy::{Direction, Proxy};
 use harness::size::sized;
-use harness::{Cluster, LONG_TTL, over, promptly, until};
+use harness::{Cluster, LONG_TTL, PROMPT, memory_nodes, over, promptly, until};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{Redlock, Semaphore};
 use tokio::sync::Notify;
@@ -57,7 +57,7 @@ async fn paused_waiter_blocks_no_lock_and_no_permit() {
 #[tokio::test(start_paused = true)]
 async fn busy_client_with_a_node_down_starves_no_waiter() {
     const JOB: Duration = Duration::from_millis(1_200);
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, Duration::from_millis(1)));
     nodes.stop(2);
     let (busy, other) = (nodes.redlock().mutex("a"), nodes.redlock().mutex("a"));
@@ -116,7 +116,7 @@ async fn clients_in_a_tight_loop_starve_no_distant_waiter() {
             }
         }
         holding.notified().await;
-        let waited = distant.mutex(&name).acquire_timeout(Duration::from_secs(10)).acquire().await;
+        let waited = distant.mutex(&name).acquire_timeout(PROMPT).acquire().await;
         assert!(waited.is_ok(), "{name}: {waited:?}");
     }
 }
@@ -138,7 +138,7 @@ async fn busy_clients_of_a_semaphore_starve_no_distant_waiter() {
             );
         }
     }
-    let distant = distant.semaphore("a", PERMITS).acquire_timeout(Duration::from_secs(8));
+    let distant = distant.semaphore("a", PERMITS).acquire_timeout(PROMPT);
     for _ in 0..6 {
         distant.run(async |_| ()).await.expect("its turn comes");
     }
@@ -149,7 +149,7 @@ async fn busy_clients_of_a_semaphore_starve_no_distant_waiter() {
 #[tokio::test(start_paused = true)]
 async fn yields_in_vain_cost_a_busy_client_at_most_a_fifth() {
     const JOB: Duration = Duration::from_millis(48);
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (busy, other) = (nodes.redlock().mutex("a"), nodes.redlock().mutex("a"));
     tokio::spawn(async move {
         while other.run(async |_| {}).await.is_ok() {
@@ -172,7 +172,7 @@ async fn yields_in_vain_cost_a_busy_client_at_most_a_fifth() {
 
 #[tokio::test(start_paused = true)]
 async fn yield_in_vain_leaves_time_for_an_attempt() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (busy, other) = (nodes.redlock().mutex("a"), nodes.redlock().mutex("a"));
     let guard = busy.acquire().await.expect("free");
     let waiter = tokio::spawn(async move { other.run(async |_| {}).await });
@@ -194,7 +194,7 @@ enum Release {
 /// contains the number of tasks of each client. Uses in-memory nodes and paused time, because the shares depend on the speed of
 /// the nodes.
 async fn shares(tasks: &[usize], most: u64, release: Release) -> Vec<u64> {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, Duration::from_micros(200)));
     let shares = Rc::new(RefCell::new(vec![0; tasks.len()]));
     let local = LocalSet::new();
@@ -239,7 +239,7 @@ async fn client_with_many_tasks_lets_others_acquire() {
 
 #[tokio::test(start_paused = true)]
 async fn callers_of_one_client_acquire_in_order() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let guard = redlock.mutex("a").acquire().await.expect("free");
     let (order, mut taken) = tokio::sync::mpsc::unbounded_channel();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use harness::clock::{Clock, TRUE_RATE};
 use harness::pausable::PausableClient;
-use harness::{Cluster, PROMPT, SHORT_TTL, SILENT, Server, over, promptly, soon, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, SILENT, Server, over, promptly, soon, unprotected, until};
 use redlock_quorum::{
     FencedGuard, FencedMutex, FencingToken, Redlock, RedlockBuilder, Renewal, RestartProtection, WaitBy,
 };
@@ -91,7 +91,7 @@ async fn tokens_increase_after_all_nodes_lost_their_data() {
     let cluster = Cluster::start(3).await;
     let mut last = FencingToken::default();
     for _ in 0..5 {
-        let redlock = connected(unrenewed(cluster.builder())).await;
+        let redlock = connected(unrenewed(unprotected(cluster.builder()))).await;
         let guard = promptly(redlock.fenced_mutex("job").acquire()).await.expect("free");
         assert!(guard.fencing_token() > last, "{} after {last}", guard.fencing_token());
         last = guard.fencing_token();
@@ -220,7 +220,7 @@ async fn tokens_increase_while_nodes_lose_their_data_in_turn() {
 }
 
 /// A client whose locks do not expire during a test.
-async fn patient_client(cluster: &Cluster) -> Redlock {
+async fn patient_client(cluster: &Cluster) -> PausableClient {
     let redlock = counted_client(cluster.builder().renewal(Renewal::Never)).await;
     promptly(redlock.bootstrap()).await.expect("no lock is held, and all nodes are reachable");
     redlock

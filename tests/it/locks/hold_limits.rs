@@ -4,22 +4,19 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::future::join;
-use harness::{SHORT_TTL, promptly, until};
-use redlock_quorum::testing::MemoryNodes;
+use harness::{SHORT_TTL, memory_nodes, promptly, until};
 use redlock_quorum::{ExtendError, Renewal, RunError};
 use tokio::time::{Instant, sleep};
 
-use crate::common::backend::{Backend, on_both};
+use crate::common::backend::Backend;
 use crate::common::{acquired, ms, released, secs, slow_nodes};
 
 /// The default margin.
 const MARGIN: Duration = Duration::from_micros(989_800);
 
-on_both!(lock_with_hold_at_most_ends_while_the_guard_exists, hold_at_least_outlasts_a_shorter_hold_at_most);
-
 #[tokio::test(start_paused = true)]
 async fn hold_at_least_blocks_others_after_a_quick_run() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let mutex = ours.mutex("nightly").hold_at_least(secs(5));
     let start = Instant::now();
@@ -38,7 +35,7 @@ async fn hold_at_least_blocks_others_after_a_quick_run() {
 
 #[tokio::test(start_paused = true)]
 async fn release_with_hold_at_least_is_done_after_an_outage() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let hours =
         nodes.builder().ttl(secs(3_600)).max_ttl(secs(3_600)).connect().await.expect("valid settings");
     for (away, free_after) in [(secs(0), secs(5)), (secs(3), secs(5)), (secs(7), secs(7))] {
@@ -60,10 +57,11 @@ async fn release_with_hold_at_least_is_done_after_an_outage() {
     }
 }
 
-async fn lock_with_hold_at_most_ends_while_the_guard_exists(backend: Backend) {
+#[tokio::test(start_paused = true)]
+async fn lock_with_hold_at_most_ends_while_the_guard_exists() {
     // The second limit needs a renewal.
     for (limit, at_least) in [(secs(3), secs(2)), (SHORT_TTL + secs(2), SHORT_TTL)] {
-        let nodes = backend.start(3).await;
+        let nodes = Backend::Memory.start(3).await;
         let (ours, theirs) = (nodes.redlock().await, nodes.redlock().await);
         let start = Instant::now();
         let guard = acquired(ours.mutex("a").ttl(SHORT_TTL).hold_at_most(limit)).await;
@@ -73,7 +71,7 @@ async fn lock_with_hold_at_most_ends_while_the_guard_exists(backend: Backend) {
             "after {:?}: {guard:?}",
             start.elapsed()
         );
-        backend.assert_eq_in_memory(start.elapsed(), limit);
+        assert_eq!(start.elapsed(), limit);
         until("the end of the validity", async || guard.remaining().is_zero()).await;
         let next = acquired(theirs.mutex("a")).await;
         assert!(guard.extend(SHORT_TTL).await.is_err());
@@ -83,7 +81,7 @@ async fn lock_with_hold_at_most_ends_while_the_guard_exists(backend: Backend) {
 
 #[tokio::test(start_paused = true)]
 async fn extend_at_the_hold_at_most_limit_is_capped() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let guard = nodes.redlock().mutex("a").hold_at_most(secs(9)).acquire().await.expect("free");
     sleep(secs(8)).await;
     assert!(matches!(guard.extend(secs(10)).await, Err(ExtendError::Capped)));
@@ -92,7 +90,7 @@ async fn extend_at_the_hold_at_most_limit_is_capped() {
 
 #[tokio::test(start_paused = true)]
 async fn hold_at_most_limits_every_extension() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let short = redlock.mutex("short").hold_at_most(secs(4)).acquire().await.expect("free");
     assert_eq!(short.remaining(), secs(4) + MARGIN, "the first ttl is limited as well");
@@ -128,8 +126,9 @@ async fn waiter_gets_the_lock_when_hold_at_least_ends() {
 }
 
 /// The holder ends its hold by `run`, or drops its guard when the validity is over.
-async fn hold_at_least_outlasts_a_shorter_hold_at_most(backend: Backend) {
-    let nodes = backend.start(3).await;
+#[tokio::test(start_paused = true)]
+async fn hold_at_least_outlasts_a_shorter_hold_at_most() {
+    let nodes = Backend::Memory.start(3).await;
     let (ours, theirs) = (nodes.redlock().await, nodes.redlock().await);
     let check = async |name: &str| {
         let mutex = ours.mutex(name).ttl(SHORT_TTL).hold_at_most(secs(2)).hold_at_least(secs(4));
@@ -142,7 +141,7 @@ async fn hold_at_least_outlasts_a_shorter_hold_at_most(backend: Backend) {
         }
         let _next = acquired(theirs.mutex(name)).await;
         assert!(start.elapsed() >= secs(4), "{name}: {:?}", start.elapsed());
-        backend.assert_eq_in_memory(start.elapsed().as_secs(), 4);
+        assert_eq!(start.elapsed().as_secs(), 4);
     };
     join(check("run"), check("guard")).await;
 }

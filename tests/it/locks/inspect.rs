@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use harness::{LONG_TTL, PROMPT, SHORT_WAIT, promptly};
+use harness::{LONG_TTL, PROMPT, SHORT_WAIT, memory_nodes, promptly};
 use redlock_quorum::AcquireError;
-use redlock_quorum::testing::MemoryNodes;
 
 use crate::common::backend::{Backend, on_both};
 use crate::common::{connected, ms, released, tried};
@@ -51,7 +50,7 @@ async fn inspect_and_errors_name_the_holder(backend: Backend) {
 
 #[tokio::test(start_paused = true)]
 async fn text_of_another_client_is_shown_escaped_and_short() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let holder = format!("\x1b[2J\n{}", "x".repeat(300));
     let client = async |holder: &str| nodes.builder().holder(holder).connect().await.expect("valid settings");
     let (theirs, ours) = (client(&holder).await, client("worker").await);
@@ -77,7 +76,7 @@ async fn text_of_another_client_is_shown_escaped_and_short() {
 
 #[tokio::test(start_paused = true)]
 async fn force_release_reports_the_former_holder() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let theirs = nodes.builder().holder("worker-2").connect().await.expect("valid settings");
     let guard = theirs.mutex("a").metadata("hung").acquire().await.expect("free");
     let watch = guard.handle();

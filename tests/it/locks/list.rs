@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use harness::cluster::RedisCluster;
 use harness::rewriter::Rewriter;
-use harness::{Cluster, LONG_TTL, Server, over, promptly, until};
+use harness::{Cluster, LONG_TTL, Server, memory_nodes, over, promptly, until};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{InspectError, LockList, Redlock, RestartProtection};
+use redlock_quorum::{InspectError, LockList, Redlock};
 
 /// Each lock as `name nodes`, with `?` if it has no majority.
 fn entries(list: &LockList) -> Vec<String> {
@@ -38,7 +38,7 @@ async fn operator(cluster: &Cluster) -> Redlock {
 
 #[tokio::test(start_paused = true)]
 async fn list_has_each_kind_of_lock_sorted_by_name() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.builder().holder("web-3").connect().await.expect("valid settings");
     assert_eq!(listed(&redlock, "").await, [""; 0]);
     let _guards = (
@@ -90,7 +90,7 @@ async fn held_lock_is_listed_or_the_call_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_node_delays_a_long_list_only_once() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..500).for_each(|number| nodes.hold(number.to_string(), LONG_TTL));
     nodes.stall(0);
     // Slower than the node timeout.
@@ -102,7 +102,7 @@ async fn silent_node_delays_a_long_list_only_once() {
 
 #[tokio::test]
 async fn invalid_argument_is_named() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     for (namespace, prefix, limit, message) in [
         ("redlock", String::new(), 0, "limit is 0, but must be at least 1"),
         ("", String::new(), 1, "prefix is \"\", but must be at least 1 byte"),
@@ -255,7 +255,7 @@ async fn reconnect_between_two_pages_fails_the_scan() {
 async fn stall_of_two_seconds_does_not_fail_the_list() {
     let mut server = Server::start().await;
     server.set("redlock:a", "value").await;
-    let builder = Redlock::builder().nodes(server.address()).restart_protection(RestartProtection::Off);
+    let builder = Redlock::builder().nodes(server.address());
     let redlock = promptly(builder.connect()).await.expect("the server runs");
     server.pause();
     let stall = async {

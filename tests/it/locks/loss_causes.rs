@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::future::pending;
 use std::time::Duration;
 
-use redlock_quorum::testing::MemoryNodes;
+use harness::memory_nodes;
 use redlock_quorum::{LossCause, RunError};
 use tokio::time::sleep;
 
@@ -21,7 +21,7 @@ async fn error_and_handle_name_the_first_cause() {
         (LossCause::Shutdown, "shutdown"),
         (LossCause::Released, "released"),
     ] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let redlock = nodes.redlock();
         let guard = redlock.mutex_all(["a", "b"]).hold_at_most(MINUTE).await.expect("free");
         assert_eq!(guard.loss_cause(), None);
@@ -56,7 +56,7 @@ fn loss_of<T: Debug>(result: Result<T, RunError>) -> (String, LossCause) {
 #[tokio::test(start_paused = true)]
 async fn error_of_a_set_names_the_deleted_lock() {
     for time in [Duration::ZERO, MINUTE] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let handle = OnceCell::new();
         let run = nodes.redlock().mutex_all(["a", "b"]).run(async |lock| {
             handle.get_or_init(|| lock);
@@ -72,7 +72,7 @@ async fn error_of_a_set_names_the_deleted_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn error_of_each_verb_names_the_lock_and_the_cause() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let at_limit = |key: &str| (key.to_owned(), LossCause::HoldAtMost);
     let mutex = redlock.mutex("a").hold_at_most(MINUTE);
     assert_eq!(loss_of(mutex.run(|_| pending::<()>()).await), at_limit("redlock:a"));
@@ -90,7 +90,7 @@ async fn error_of_each_verb_names_the_lock_and_the_cause() {
 #[cfg(feature = "blocking")]
 #[test]
 fn error_of_blocking_work_names_the_lock_and_the_cause() {
-    let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("valid settings");
+    let redlock = memory_nodes(1).builder().connect_blocking().expect("valid settings");
     let result = redlock.mutex("a").run(|guard| {
         redlock.shutdown(Duration::ZERO);
         assert!(guard.ensure_held().is_err());
@@ -100,7 +100,7 @@ fn error_of_blocking_work_names_the_lock_and_the_cause() {
 
 #[tokio::test]
 async fn cause_is_known_while_the_runtime_is_blocked() {
-    let guard = MemoryNodes::new(1).redlock().mutex("a").hold_at_most(ms(100)).await.expect("free");
+    let guard = memory_nodes(1).redlock().mutex("a").hold_at_most(ms(100)).await.expect("free");
     std::thread::sleep(guard.remaining());
     assert_eq!(guard.loss_cause(), Some(LossCause::HoldAtMost));
 }

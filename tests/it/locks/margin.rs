@@ -4,16 +4,15 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::future::join_all;
+use harness::memory_nodes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, AnyLock, LockHandle, Once, Redlock, RedlockBuilder, Renewal, RunError};
 use tokio::time::{Instant, sleep};
 
-use crate::common::backend::{Backend, on_both};
+use crate::common::backend::Backend;
 use crate::common::{acquired, connected, in_paused_time, ms, secs, seeds};
-
-on_both!(long_margin_keeps_each_kind_of_lock);
 
 fn each_kind(redlock: &Redlock) -> [AnyLock; 6] {
     [
@@ -46,8 +45,9 @@ async fn assert_all_are_kept(redlock: &Redlock, time: Duration) {
     assert_eq!(job.expect("the job keeps its lock"), Once::Ran(()));
 }
 
-async fn long_margin_keeps_each_kind_of_lock(backend: Backend) {
-    let nodes = backend.start(3).await;
+#[tokio::test(start_paused = true)]
+async fn long_margin_keeps_each_kind_of_lock() {
+    let nodes = Backend::Memory.start(3).await;
     let redlock = connected(nodes.builder().max_ttl(secs(20)).ttl(secs(20)).margin(secs(15))).await;
     assert_all_are_kept(&redlock, secs(6)).await;
 }
@@ -136,7 +136,7 @@ fn any_timing_with_room_for_round_trips_keeps_each_kind_of_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_renewal_with_a_long_margin_is_repeated_in_time() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = connected(nodes.builder().margin(secs(9))).await;
     let guard = acquired(redlock.mutex("a")).await;
     nodes.stop(0);
@@ -153,7 +153,7 @@ async fn margin_of_a_lock_or_job_replaces_that_of_the_client() {
         assert!(matches!(run.await, Err(RunError::Lost(_))));
         start.elapsed()
     }
-    let redlock = connected(MemoryNodes::new(3).builder().margin(secs(1))).await;
+    let redlock = connected(memory_nodes(3).builder().margin(secs(1))).await;
     let hang = |_| pending::<()>();
     for lock in each_kind(&redlock) {
         assert_eq!(time_until_lost(lock.hold_at_most(secs(30)).margin(secs(8)).run(hang)).await, secs(22));
@@ -168,7 +168,7 @@ async fn margin_of_a_lock_or_job_replaces_that_of_the_client() {
 #[cfg(feature = "blocking")]
 #[test]
 fn margin_above_the_ttl_of_a_blocking_lock_or_job_is_refused() {
-    let redlock = MemoryNodes::new(1).builder().connect_blocking().expect("valid settings");
+    let redlock = memory_nodes(1).builder().connect_blocking().expect("valid settings");
     let of_lock = redlock.mutex("a").margin(secs(11)).run(|_| ()).expect_err("refused");
     let of_job = redlock.once("a").slot("1").margin(secs(11)).run(|_| ()).expect_err("refused");
     for error in [of_lock, of_job] {
@@ -178,7 +178,7 @@ fn margin_above_the_ttl_of_a_blocking_lock_or_job_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn loop_on_is_valid_ends_when_the_margin_begins() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     for lock in each_kind(&redlock) {
         let guard = lock.hold_at_most(secs(3)).margin(secs(1)).acquire().await.expect("free");
         while guard.is_valid() {
@@ -191,7 +191,7 @@ async fn loop_on_is_valid_ends_when_the_margin_begins() {
 /// The job returns within the margin, and only `is_valid` has told it to stop.
 #[tokio::test]
 async fn work_that_stops_at_is_valid_has_seen_the_loss() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     let work = async |lock: LockHandle| {
         while lock.is_valid() {
             std::thread::sleep(ms(1));
@@ -205,7 +205,7 @@ async fn work_that_stops_at_is_valid_has_seen_the_loss() {
 
 #[tokio::test]
 async fn work_that_ends_within_the_margin_without_a_check_succeeds() {
-    let mutex = MemoryNodes::new(1).redlock().mutex("a").hold_at_most(secs(6)).margin(secs(5));
+    let mutex = memory_nodes(1).redlock().mutex("a").hold_at_most(secs(6)).margin(secs(5));
     let guard = mutex.acquire().await.expect("free");
     let work = async {
         while guard.remaining() > secs(5) {
@@ -220,7 +220,7 @@ async fn work_that_ends_within_the_margin_without_a_check_succeeds() {
 #[tokio::test(start_paused = true)]
 async fn time_limit_of_each_kind_of_lock_leaves_the_default_margin() {
     type Limit = fn(AnyLock) -> AnyLock;
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let rivals = || {
         let mut rivals = each_kind(&theirs);

@@ -2,19 +2,14 @@
 
 use std::time::Duration;
 
-use harness::{PROMPT, SHORT_TTL, SHORT_WAIT, promptly};
-use redlock_quorum::testing::MemoryNodes;
+use harness::{PROMPT, SHORT_TTL, SHORT_WAIT, memory_nodes, promptly};
 use redlock_quorum::{AcquireError, Backoff, RunError, Tried};
 use tokio::time::sleep;
 
 use crate::common::backend::{Backend, on_both};
 use crate::common::{connected, ms, released, secs, tried};
 
-on_both!(
-    lock_is_held_until_its_release,
-    run_holds_the_lock_until_the_work_ends,
-    work_is_dropped_when_its_lock_is_lost
-);
+on_both!(lock_is_held_until_its_release, work_is_dropped_when_its_lock_is_lost);
 
 /// The servers are new, and the ttl and restart protection have their defaults.
 async fn lock_is_held_until_its_release(backend: Backend) {
@@ -41,10 +36,11 @@ async fn lock_is_held_until_its_release(backend: Backend) {
     }
 }
 
-async fn run_holds_the_lock_until_the_work_ends(backend: Backend) {
-    let nodes = backend.start(3).await;
+#[tokio::test(start_paused = true)]
+async fn run_holds_the_lock_until_the_work_ends() {
+    let nodes = Backend::Memory.start(3).await;
     let (ours, theirs) = (nodes.redlock().await.mutex("a"), nodes.redlock().await.mutex("a"));
-    let ran = ours.ttl(backend.short_ttl()).run(async |lock| {
+    let ran = ours.ttl(secs(1)).run(async |lock| {
         let waited = theirs.clone().acquire_timeout(SHORT_WAIT).run(async |_| ()).await;
         assert!(matches!(waited, Err(RunError::Acquire(AcquireError::Held(_)))), "{waited:?}");
         sleep(SHORT_TTL).await;
@@ -76,7 +72,7 @@ async fn work_is_dropped_when_its_lock_is_lost(backend: Backend) {
 /// Guarantee: Reported loss
 #[tokio::test(start_paused = true)]
 async fn run_that_ends_after_the_lock_fails() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let mutex = nodes.redlock().mutex("a").ttl(secs(1));
     // Blocking code keeps the runtime from noticing the loss, and then completes.
     let done = mutex.run(async |_| tokio::time::advance(secs(5)).await).await;
@@ -85,7 +81,7 @@ async fn run_that_ends_after_the_lock_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn namespaces_are_independent() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
     let _one = redlock.mutex("a").await.expect("free");
     let _two = redlock.namespace("billing").mutex("a").await.expect("another namespace");
@@ -95,7 +91,7 @@ async fn namespaces_are_independent() {
 
 #[tokio::test(start_paused = true)]
 async fn mutex_can_be_reused_with_other_settings() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     // A ttl with a fraction of a millisecond is rounded down, even if the max_ttl has the same fraction.
     let redlock = nodes
         .builder()

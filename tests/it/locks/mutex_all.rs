@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use harness::size::sized;
-use harness::{Cluster, SILENT, UnlessHeld, promptly, until};
+use harness::{Cluster, SILENT, UnlessHeld, memory_nodes, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultPlan, MemoryNodes, Partition};
@@ -18,7 +18,7 @@ use crate::common::{ONE_SEED, counted_client, in_paused_time, ms, reads, reset_s
 
 #[tokio::test(start_paused = true)]
 async fn set_and_single_lock_exclude_each_other() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let guard = ours.mutex_all(["b", "a", "b"]).acquire().await.expect("free");
     assert_eq!(nodes.keys(0), ["redlock:a", "redlock:b"]);
@@ -37,7 +37,7 @@ async fn set_and_single_lock_exclude_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn set_is_lost_with_one_of_its_locks() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let mutex = nodes.redlock().mutex_all(["a", "b", "c"]).ttl(ms(900));
     for lost in ["a", "b", "c"] {
         let guard = mutex.acquire().await.expect("free");
@@ -63,7 +63,7 @@ async fn set_is_lost_with_one_of_its_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn extend_applies_to_all_locks_of_a_set() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let guard = nodes.redlock().mutex_all(["a", "b"]).ttl(ms(500)).acquire().await.expect("free");
     assert!(guard.remaining() < ms(500));
     guard.extend(ms(5_000)).await.expect("held");
@@ -73,7 +73,7 @@ async fn extend_applies_to_all_locks_of_a_set() {
 /// The wait for each lock starts when the lock before it is free.
 #[tokio::test(start_paused = true)]
 async fn timeout_of_a_set_limits_the_whole_wait() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     for (resource, ttl) in [("a", 400), ("b", 800), ("c", 5_000)] {
         nodes.hold(resource, ms(ttl));
     }
@@ -92,7 +92,7 @@ async fn timeout_of_a_set_limits_the_whole_wait() {
 async fn timeout_of_a_set_ends_the_call_while_nodes_hang() {
     // The nodes hang from the start, or after they have granted the first lock and refused the second one.
     for hang_after in [ms(0), ms(1)] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         (0..3).for_each(|node| nodes.delay(node, ms(2)));
         nodes.hold("b", ms(60_000));
         let hanging = async {
@@ -109,7 +109,7 @@ async fn timeout_of_a_set_ends_the_call_while_nodes_hang() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_set_is_rejected_before_anything_is_sent() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let numbers = |count: usize| redlock.mutex_all((0..count).map(|number| number.to_string()));
     numbers(64).acquire().await.expect("free").release().await.expect("held");
@@ -283,8 +283,8 @@ async fn free_set_takes_one_write_to_each_node() {
     reset_stats(&cluster).await;
     let before = reads(&cluster).await;
     for _ in 0..TURNS {
-        let guard = promptly(mutex.acquire()).await.expect("free");
-        promptly(guard.release()).await.expect("the locks were held");
+        let guard = redlock.at_once(mutex.acquire()).await.expect("free");
+        redlock.at_once(guard.release()).await.expect("the locks were held");
     }
     for (before, after) in before.into_iter().zip(reads(&cluster).await) {
         let reads = after - before;
@@ -300,7 +300,7 @@ async fn free_set_takes_one_write_to_each_node() {
 
 #[tokio::test(start_paused = true)]
 async fn set_takes_a_lock_again_that_it_lost_while_waiting() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let other = nodes.redlock();
     let second = other.mutex("b").acquire().await.expect("free");
     let set = tokio::spawn(nodes.redlock().mutex_all(["a", "b"]).acquire());
@@ -314,7 +314,7 @@ async fn set_takes_a_lock_again_that_it_lost_while_waiting() {
 
 #[tokio::test(start_paused = true)]
 async fn try_of_a_set_fails_if_its_first_lock_has_ended() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     nodes.delay(0, Duration::from_millis(160));
     let set = nodes.redlock().mutex_all(["a", "b"]).hold_at_most(Duration::from_millis(300));
     let result = set.try_acquire().await.unless_held();

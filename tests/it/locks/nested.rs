@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
-use harness::{Cluster, LONG_TTL, promptly};
+use harness::{Cluster, LONG_TTL, memory_nodes, promptly};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{
     AnyLock, Election, Guard, LockHandle, LossCause, Once, OnceJob, Redlock, Renewal, RunError, Tried,
@@ -304,7 +304,7 @@ async fn cancel_with(worker: &Redlock, inner: impl Into<AnyLock>) -> LockHandle 
 
 #[tokio::test(start_paused = true)]
 async fn handle_of_an_inner_lock_reports_the_outer_cause() {
-    let worker = MemoryNodes::new(3).redlock();
+    let worker = memory_nodes(3).redlock();
     let inner = cancel_with(&worker, worker.mutex("inner")).await;
     assert_eq!((inner.loss_cause(), inner.remaining()), (Some(LossCause::HoldAtMost), ms(0)));
     inner.extend(secs(5)).await.expect_err("lost");
@@ -315,7 +315,7 @@ async fn handle_of_an_inner_lock_reports_the_outer_cause() {
 /// So a process that exits now leaves no key.
 #[tokio::test(start_paused = true)]
 async fn tiny_margin_delays_no_release() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let worker = nodes.redlock();
     let inner = worker.mutex("inner").run(|_| pending::<()>());
     worker.mutex("outer").hold_at_most(secs(3)).margin(ms(5)).run(|_| inner).await.expect_err("lost");
@@ -324,7 +324,7 @@ async fn tiny_margin_delays_no_release() {
 
 #[tokio::test(start_paused = true)]
 async fn drop_of_a_guard_releases_the_locks_of_its_tasks_at_once() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let worker = nodes.redlock();
     let guard = worker.mutex("outer").await.expect("free");
     let (Work { began, finish: _finish, .. }, work) = work();
@@ -337,7 +337,7 @@ async fn drop_of_a_guard_releases_the_locks_of_its_tasks_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn inner_lock_keeps_its_own_limits() {
-    let worker = || MemoryNodes::new(3).redlock();
+    let worker = || memory_nodes(3).redlock();
     let (short, long) = (worker(), worker());
     // The work is cancelled after 1 s, and the margin ends after 3 s.
     for (worker, inner, end) in [
@@ -426,7 +426,7 @@ async fn release_during_the_drop_of_the_work_also_frees_the_inner_lock() {
         }
     }
 
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let worker = nodes.redlock();
     let outer = worker.mutex("outer").hold_at_most(secs(3)).margin(MARGIN).await.expect("free");
     let handle = outer.handle();
@@ -451,7 +451,7 @@ async fn slow_drop_of_the_work_does_not_delay_the_release() {
         }
     }
 
-    let (start, worker) = (Instant::now(), MemoryNodes::new(3).redlock());
+    let (start, worker) = (Instant::now(), memory_nodes(3).redlock());
     let work = async |_| {
         let _guard = worker.mutex("inner").await.expect("free");
         let _slow = SlowDrop;
@@ -463,7 +463,7 @@ async fn slow_drop_of_the_work_does_not_delay_the_release() {
 
 #[tokio::test(start_paused = true)]
 async fn loss_of_the_inner_lock_releases_the_outer_one_at_once() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let worker = nodes.redlock();
     let inner = worker.mutex("inner").hold_at_most(secs(3)).margin(MARGIN).run(|_| pending::<()>());
     let result = worker.mutex("outer").run(|_| inner).await;
@@ -473,7 +473,7 @@ async fn loss_of_the_inner_lock_releases_the_outer_one_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_the_release_of_an_inner_lock() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (worker, second) = (nodes.redlock(), nodes.redlock());
     cancel_with(&worker, second.mutex("inner")).await;
     let start = Instant::now();
@@ -484,7 +484,7 @@ async fn shutdown_waits_for_the_release_of_an_inner_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn shorter_shutdown_returns_the_key_of_an_inner_lock() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let worker = nodes.redlock();
     cancel_with(&worker, worker.mutex("inner")).await;
     let (start, next) = (Instant::now(), waiter(&nodes.redlock(), Run));
@@ -497,7 +497,7 @@ async fn shorter_shutdown_returns_the_key_of_an_inner_lock() {
 async fn shutdown_ignores_an_inner_lock_once_it_has_expired() {
     // The work is cancelled after 1 s, the inner lock expires after 2 s, and the margin ends after 3 s.
     for pause in [Duration::ZERO, ms(1_500)] {
-        let (start, nodes) = (Instant::now(), MemoryNodes::new(3));
+        let (start, nodes) = (Instant::now(), memory_nodes(3));
         let worker = nodes.redlock();
         cancel_with(&worker, worker.mutex("inner").ttl(secs(2)).renewal(Renewal::Never)).await;
         sleep(pause).await;
@@ -510,7 +510,7 @@ async fn shutdown_ignores_an_inner_lock_once_it_has_expired() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_ignores_an_inner_lock_that_expired_in_the_work() {
-    let worker = MemoryNodes::new(3).redlock();
+    let worker = memory_nodes(3).redlock();
     cancel_with(&worker, worker.mutex("inner").ttl(ms(500)).renewal(Renewal::Never)).await;
     assert_eq!(worker.shutdown(Duration::ZERO).await, [""; 0]);
 }
@@ -534,7 +534,7 @@ async fn last_key_of_an_inner_lock_stays_for_the_margin() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_leaves_an_inner_guard_even_without_a_margin() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let worker = nodes.redlock();
     let (Work { began, finish: _finish, stopped }, work) = work();
     let inner = Lock::new(&worker, BareGuard, "inner").hold(BareGuard, work);
@@ -602,7 +602,7 @@ async fn end_of_the_runtime_leaves_an_inner_lock_to_expire() {
 
 /// Returns the time from the end of the work to the next holder of `inner`, inside two locks that end at once.
 async fn gap_inside(outer_margin: Duration, middle_margin: Duration) -> Duration {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let worker = nodes.redlock();
     let lock = |name, margin| worker.mutex(name).margin(margin).hold_at_most(secs(3) + margin);
     let inner = worker.mutex("inner").run(|_| pending::<()>());
@@ -623,7 +623,7 @@ async fn longer_margin_counts_if_two_locks_are_lost_together() {
 #[tokio::test(start_paused = true)]
 async fn guard_beside_a_lost_lock_stays_for_the_outer_margin() {
     for middle_margin in [ms(100), secs(4)] {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let worker = nodes.redlock();
         let lock = |name, margin| worker.mutex(name).margin(margin).hold_at_most(secs(3) + margin);
         let work = async |_| {
@@ -640,7 +640,7 @@ async fn guard_beside_a_lost_lock_stays_for_the_outer_margin() {
 /// Guarantee: Time to stop
 #[tokio::test(start_paused = true)]
 async fn each_key_of_an_inner_set_stays_for_the_margin() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let worker = nodes.redlock();
     cancel_with(&worker, worker.mutex_all(["a", "b", "c"])).await;
     sleep(MARGIN - ms(10)).await;
@@ -667,7 +667,7 @@ async fn shortest_margin_counts_if_an_outer_set_loses_two_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn guard_dropped_after_the_cancellation_is_released_at_once() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let worker = nodes.redlock();
     let unrelated = worker.mutex("unrelated").await.expect("free");
     cancel_with(&worker, worker.mutex("inner")).await;

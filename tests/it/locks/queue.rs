@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use harness::pausable::PausableClient;
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, Server, over, promptly, soon, until};
+use harness::{Cluster, Server, memory_nodes, over, promptly, soon, until};
 use redlock_quorum::testing::{MemoryNodes, Partition, Skew};
 use redlock_quorum::{NodeConfig, Once, Redlock, WaitBy};
 use tokio::task::JoinSet;
@@ -35,7 +35,7 @@ async fn waiters_acquire_in_the_order_of_their_arrival_despite_clocks_and_faults
     let faults: [fn(&MemoryNodes); 4] = [|_| (), |it| it.stop(0), |it| it.stall(0), |it| it.delay(0, ms(40))];
     for (number, fault) in faults.iter().enumerate() {
         for is_fenced in [false, true] {
-            let nodes = MemoryNodes::new(3);
+            let nodes = memory_nodes(3);
             (0..3).for_each(|node| nodes.delay(node, ms(1)));
             nodes.skew(1, Skew::Ahead(secs(50)));
             nodes.skew(2, Skew::Back(secs(20)));
@@ -65,7 +65,7 @@ async fn waiters_acquire_in_the_order_of_their_arrival_despite_clocks_and_faults
 /// By the clocks of the majority, the younger waiter has come first.
 #[tokio::test(start_paused = true)]
 async fn only_the_clock_of_the_first_node_decides_the_order() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let [holder, older, younger] = [(); 3].map(|()| nodes.redlock());
     let guard = holder.mutex("job").acquire().await.expect("free");
@@ -82,7 +82,7 @@ async fn only_the_clock_of_the_first_node_decides_the_order() {
 /// Each of two waiters is first on one node, and the third node is down.
 #[tokio::test(start_paused = true)]
 async fn split_reservations_go_to_the_older_ticket() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let [holder, older, younger] = [(); 3].map(|()| nodes.redlock());
     let guard = holder.mutex("job").acquire().await.expect("free");
@@ -159,7 +159,7 @@ async fn paused_waiter_loses_its_reservation_and_keeps_its_ticket() {
 #[tokio::test(start_paused = true)]
 async fn silent_first_waiter_costs_at_most_a_second_and_one_that_leaves_nothing() {
     for (leaves, bound) in [(false, ms(1_050)), (true, ms(20))] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         (0..3).for_each(|node| nodes.delay(node, ms(1)));
         let [holder, first, second] = [(); 3].map(|()| nodes.redlock());
         let guard = holder.mutex("job").acquire().await.expect("free");
@@ -207,7 +207,7 @@ async fn reservation_is_no_running_job() {
 /// The release of its turn reserves the lock for the next mutex.
 #[tokio::test(start_paused = true)]
 async fn reader_gets_a_lock_that_mutexes_keep_busy() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, ms(1)));
     let _busy = keep_busy((0..3).map(|_| nodes.redlock()));
     sleep(ms(100)).await;
@@ -220,7 +220,7 @@ async fn reader_gets_a_lock_that_mutexes_keep_busy() {
 #[tokio::test(start_paused = true)]
 async fn quick_client_keeps_the_lock_for_a_slice_or_until_it_stays_away() {
     for (most, expected) in [(1_000, 45..=55), (10, 10..=10)] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let (quick, other) = (nodes.redlock().mutex("job"), nodes.redlock().mutex("job"));
         let guard = quick.acquire().await.expect("free");
         let (sender, mut turns_of_other) = tokio::sync::mpsc::unbounded_channel();

@@ -3,34 +3,29 @@
 
 use std::time::Duration;
 
-use harness::{promptly, until};
-use redlock_quorum::testing::MemoryNodes;
+use harness::{memory_nodes, promptly, soon, until};
 use redlock_quorum::{ExtendError, ReleaseError, Renewal};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::backend::{Backend, on_both};
 use crate::common::{acquired, all_vote, ms, released, secs, tried};
 
-on_both!(
-    guard_renews_the_lock_while_it_is_held,
-    unrenewed_lock_reports_its_loss_before_the_end,
-    release_does_not_delete_the_lock_of_the_next_holder,
-    deleted_lock_is_lost_and_not_restored,
-    key_lost_on_one_node_is_restored_by_the_next_renewal
-);
+on_both!(deleted_lock_is_lost_and_not_restored);
 
 /// Guarantee: Automatic renewal
-async fn guard_renews_the_lock_while_it_is_held(backend: Backend) {
-    let nodes = backend.start(3).await;
+#[tokio::test(start_paused = true)]
+async fn guard_renews_the_lock_while_it_is_held() {
+    let nodes = Backend::Memory.start(3).await;
     let (ours, theirs) = (nodes.redlock().await, nodes.redlock().await);
-    let guard = acquired(ours.mutex("a").ttl(backend.short_ttl())).await;
-    backend.assert_stays_held(&guard, &theirs.mutex("a")).await;
+    let guard = acquired(ours.mutex("a").ttl(secs(1))).await;
+    Backend::Memory.assert_stays_held(&guard, &theirs.mutex("a")).await;
     released(guard).await.expect("the lock was held");
     nodes.assert_nothing_left().await;
 }
 
-async fn unrenewed_lock_reports_its_loss_before_the_end(backend: Backend) {
-    let (nodes, ttl) = (backend.start(3).await, backend.short_ttl());
+#[tokio::test(start_paused = true)]
+async fn unrenewed_lock_reports_its_loss_before_the_end() {
+    let (nodes, ttl) = (Backend::Memory.start(3).await, secs(1));
     let (ours, theirs) = (nodes.redlock().await, nodes.redlock().await);
     let start = Instant::now();
     let guard = acquired(ours.mutex("a").ttl(ttl).renewal(Renewal::Never)).await;
@@ -40,10 +35,7 @@ async fn unrenewed_lock_reports_its_loss_before_the_end(backend: Backend) {
     promptly(guard.lost()).await;
     assert!(guard.remaining() <= ttl / 10, "the loss was reported too early: {guard:?}");
     // 1 s minus 12 ms of drift and 98.8 ms of margin.
-    backend.assert_eq_in_memory(
-        (start.elapsed(), handle.is_valid(), handle.remaining()),
-        (ms(890), false, ms(98)),
-    );
+    assert_eq!((start.elapsed(), handle.is_valid(), handle.remaining()), (ms(890), false, ms(98)),);
     sleep(guard.remaining()).await;
     assert!(guard.remaining().is_zero() && handle.remaining().is_zero());
     assert!(matches!(guard.extend(ttl).await, Err(ExtendError::Lost)), "a lost lock is valid again");
@@ -55,10 +47,11 @@ async fn unrenewed_lock_reports_its_loss_before_the_end(backend: Backend) {
 }
 
 /// Guarantee: Foreign locks
-async fn release_does_not_delete_the_lock_of_the_next_holder(backend: Backend) {
-    let nodes = backend.start(3).await;
+#[tokio::test(start_paused = true)]
+async fn release_does_not_delete_the_lock_of_the_next_holder() {
+    let nodes = Backend::Memory.start(3).await;
     let (ours, theirs) = (nodes.redlock().await, nodes.redlock().await);
-    let guard = acquired(ours.mutex("a").ttl(backend.short_ttl()).renewal(Renewal::Never)).await;
+    let guard = acquired(ours.mutex("a").ttl(secs(1)).renewal(Renewal::Never)).await;
     promptly(guard.lost()).await;
     let next = acquired(theirs.mutex("a")).await;
 
@@ -86,15 +79,16 @@ async fn deleted_lock_is_lost_and_not_restored(backend: Backend) {
 }
 
 /// Guarantee: Automatic renewal
-async fn key_lost_on_one_node_is_restored_by_the_next_renewal(backend: Backend) {
-    let nodes = backend.start(3).await;
+#[tokio::test(start_paused = true)]
+async fn key_lost_on_one_node_is_restored_by_the_next_renewal() {
+    let nodes = Backend::Memory.start(3).await;
     let redlock = nodes.redlock().await;
     all_vote(&redlock).await;
-    let guard = nodes.acquired_on_all(redlock.mutex("a").ttl(backend.short_ttl())).await;
+    let guard = nodes.acquired_on_all(redlock.mutex("a").ttl(secs(1))).await;
     for node in 0..3 {
         nodes.delete_on(node, "a").await;
-        backend.assert_eq_in_memory(nodes.keys().await.len(), 2);
-        backend.within(ms(700), until("the key is back", async || nodes.keys().await.len() == 3)).await;
+        assert_eq!(nodes.keys().await.len(), 2);
+        soon(ms(700), until("the key is back", async || nodes.keys().await.len() == 3)).await;
         // Otherwise, a slow node could lose its key before it executes the same renewal.
         until("a renewal by all nodes", async || guard.last_report().granted() == 3).await;
         assert!(guard.is_valid());
@@ -106,7 +100,7 @@ async fn key_lost_on_one_node_is_restored_by_the_next_renewal(backend: Backend) 
 /// Guarantee: Reported loss
 #[tokio::test(start_paused = true)]
 async fn clock_ends_a_lock_without_a_timer() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let guard = nodes.redlock().mutex("a").ttl(secs(1)).acquire().await.expect("free");
     // The whole process is paused for longer than the ttl. No timer runs during the pause, and all of them run after it.
     tokio::time::advance(secs(5)).await;
@@ -117,7 +111,7 @@ async fn clock_ends_a_lock_without_a_timer() {
 
 #[tokio::test(start_paused = true)]
 async fn forgotten_guard_ends_unless_it_is_renewed() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let unrenewed = ours.mutex("a").ttl(secs(2)).renewal(Renewal::Never);
     std::mem::forget(unrenewed.acquire().await.expect("free"));

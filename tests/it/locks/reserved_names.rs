@@ -1,13 +1,13 @@
 //! Names whose keys belong to jobs, semaphores and reader-writer locks.
 
-use redlock_quorum::testing::MemoryNodes;
+use harness::memory_nodes;
 use redlock_quorum::{AcquireError, AnyLock};
 
 use crate::common::MINUTE;
 
 #[tokio::test(start_paused = true)]
 async fn name_of_another_kind_can_be_inspected_and_released_but_not_acquired() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
     for (name, owner) in [
         ("once:report", "lock of a job"),
@@ -43,7 +43,7 @@ async fn name_of_another_kind_can_be_inspected_and_released_but_not_acquired() {
 
 #[tokio::test(start_paused = true)]
 async fn similar_name_without_a_collision_is_acquired() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     let permits = ["semaphore:1", "semaphore::1", "semaphore:a:0", "semaphore:a:01", "semaphore:a:257"];
     for name in ["once", "once:50%", "once:a:", "a:once:b", "rwlock:", "#done:a:1"].iter().chain(&permits) {
         assert!(redlock.mutex(name).acquire().await.is_ok(), "{name}");
@@ -53,6 +53,6 @@ async fn similar_name_without_a_collision_is_acquired() {
 
 #[tokio::test(start_paused = true)]
 async fn key_of_a_record_is_refused_without_a_namespace() {
-    let acquired = MemoryNodes::new(1).redlock().namespace("").mutex("#done:a:1").acquire().await;
+    let acquired = memory_nodes(1).redlock().namespace("").mutex("#done:a:1").acquire().await;
     assert!(matches!(acquired, Err(AcquireError::Settings(_))), "{acquired:?}");
 }

@@ -5,13 +5,16 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{OptionFuture, join_all, try_join_all};
 use harness::cluster::RedisCluster;
-use harness::{Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, UnlessHeld, over, promptly, renewed, until};
+use harness::{
+    Cluster, LONG_TTL, SHORT_TTL, SHORT_WAIT, UnlessHeld, memory_nodes, over, promptly, renewed, unprotected,
+    until,
+};
 use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, Guard, Mutex, Redlock, Renewal};
 use tokio::time::{Instant, sleep};
 
-use crate::common::all_vote;
 use crate::common::backend::{Backend, on_both};
+use crate::common::{all_vote, connected};
 
 on_both!(readers_with_the_documented_permissions_exclude_writers);
 
@@ -110,7 +113,7 @@ async fn reader_right_after_a_writer_of_its_client_is_not_denied() {
 #[tokio::test(start_paused = true)]
 async fn waiting_writer_keeps_out_new_readers_and_all_are_notified() {
     for is_local in [true, false] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let lock = nodes.redlock().rwlock("a");
         let other = if is_local { lock.clone() } else { nodes.redlock().rwlock("a") };
         let first = lock.read().await.expect("free");
@@ -133,7 +136,7 @@ async fn waiting_writer_keeps_out_new_readers_and_all_are_notified() {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_mutex_keeps_out_new_readers() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let lock = nodes.redlock().rwlock("a");
     let first = lock.read().await.expect("free");
     let mutex = tokio::spawn(nodes.redlock().mutex("a").acquire());
@@ -151,7 +154,7 @@ async fn waiting_mutex_keeps_out_new_readers() {
 async fn backlog_of_readers_enters_in_one_turn() {
     const JOB: Duration = Duration::from_secs(1);
     for is_mutex in [false, true] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         (0..3).for_each(|node| nodes.delay(node, AT_ONCE));
         for _ in 0..2 {
             let client = nodes.redlock();
@@ -169,7 +172,7 @@ async fn backlog_of_readers_enters_in_one_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn mutex_that_gives_up_lets_readers_in() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let lock = nodes.redlock().rwlock("a");
     let _first = lock.read().await.expect("free");
     let mutex = tokio::spawn(nodes.redlock().mutex("a").acquire_timeout(TTL).acquire());
@@ -182,7 +185,7 @@ async fn mutex_that_gives_up_lets_readers_in() {
 
 #[tokio::test(start_paused = true)]
 async fn paused_mutex_keeps_out_readers_only_until_its_wait_list_expires() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let lock = nodes.redlock().rwlock("a");
     let _first = lock.read().await.expect("free");
     let mut mutex = Box::pin(nodes.redlock().mutex("a").acquire());
@@ -193,7 +196,7 @@ async fn paused_mutex_keeps_out_readers_only_until_its_wait_list_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn readers_that_time_out_one_after_the_other_report_the_holder() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     nodes.delay(0, AT_ONCE);
     let _holder = nodes.redlock().mutex("a").await.expect("free");
     let reader = nodes.redlock().rwlock("a").read();
@@ -206,7 +209,7 @@ async fn readers_that_time_out_one_after_the_other_report_the_holder() {
 
 #[tokio::test(start_paused = true)]
 async fn caller_behind_a_waiting_local_caller_names_the_holder() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let _holder = nodes.redlock().mutex("a").metadata("import").await.expect("free");
     let lock = nodes.redlock().rwlock("a");
     for first in [lock.read(), lock.write()] {
@@ -225,7 +228,7 @@ async fn caller_behind_a_waiting_local_caller_names_the_holder() {
 
 #[tokio::test(start_paused = true)]
 async fn timeout_behind_a_writer_names_the_lock_and_not_its_gate() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let anna = nodes.builder().holder("anna").connect().await.expect("valid settings");
     let _writer = anna.rwlock("a").write().await.expect("free");
     let lock = nodes.redlock().rwlock("a");
@@ -240,7 +243,7 @@ async fn timeout_behind_a_writer_names_the_lock_and_not_its_gate() {
 /// The local reader has the gate, and polls, because a mutex waits for the readers of another client.
 #[tokio::test(start_paused = true)]
 async fn timeout_behind_a_polling_local_reader_is_not_a_local_hold() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let _reader = nodes.redlock().rwlock("a").read().await.expect("free");
     let _mutex = tokio::spawn(nodes.redlock().mutex("a").wait_forever().acquire());
     sleep(AT_ONCE).await;
@@ -254,7 +257,7 @@ async fn timeout_behind_a_polling_local_reader_is_not_a_local_hold() {
 
 #[tokio::test(start_paused = true)]
 async fn writer_that_gives_up_lets_readers_in() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let lock = nodes.redlock().rwlock("a");
     let _first = lock.read().await.expect("free");
     let writer = nodes.redlock().rwlock("a").write();
@@ -269,7 +272,7 @@ async fn writer_that_gives_up_lets_readers_in() {
 #[tokio::test(start_paused = true)]
 async fn writer_that_has_lost_its_lock_blocks_nobody() {
     for ending in ["hold_at_most", "no renewal", "deleted"] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let writer = nodes.redlock().rwlock("a").write();
         let guard = match ending {
             "hold_at_most" => writer.hold_at_most(TTL).await,
@@ -294,7 +297,7 @@ async fn lost_gate_ends_no_hold() {
 
 #[tokio::test(start_paused = true)]
 async fn force_release_ends_all_readers_and_frees_the_gate() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let lock = nodes.redlock().rwlock("a");
     let former = lock.read().await.expect("free");
     lock.read().force_release().await.expect("a quorum");
@@ -309,7 +312,7 @@ async fn force_release_ends_all_readers_and_frees_the_gate() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_reports_each_side_without_its_gate() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let guards =
         [redlock.rwlock("a").read().await.expect("free"), redlock.rwlock("b").write().await.expect("free")];
     let mut left = redlock.shutdown(Duration::ZERO).await;
@@ -320,7 +323,7 @@ async fn shutdown_reports_each_side_without_its_gate() {
 
 #[tokio::test(start_paused = true)]
 async fn settings_of_a_reader_apply_or_are_refused() {
-    let lock = MemoryNodes::new(3).redlock().rwlock("a");
+    let lock = memory_nodes(3).redlock().rwlock("a");
     let error = lock.read().hold_at_least(TTL / 2).await.expect_err("invalid");
     assert_eq!(error.to_string(), "hold_at_least is 5s, but must be zero for a reader");
     let _writer = lock.write().await.expect("free");
@@ -333,7 +336,7 @@ async fn settings_of_a_reader_apply_or_are_refused() {
 #[tokio::test(start_paused = true)]
 async fn free_lock_takes_one_round_trip_to_read_and_two_to_write() {
     const ROUND_TRIP: Duration = Duration::from_millis(20);
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, ROUND_TRIP));
     let lock = nodes.redlock().rwlock("a");
     for (side, round_trips) in [(lock.read(), 1), (lock.write(), 2)] {
@@ -346,7 +349,7 @@ async fn free_lock_takes_one_round_trip_to_read_and_two_to_write() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_try_of_a_writer_denies_no_later_reader() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, AT_ONCE));
     let lock = nodes.redlock().rwlock("a");
     let _reader = lock.read().await.expect("free");
@@ -444,7 +447,7 @@ async fn blocking_readers_exclude_writers() {
 
 #[tokio::test(start_paused = true)]
 async fn hold_at_least_of_a_writer_does_not_keep_its_gate() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let writer = nodes.redlock().rwlock("a").write().hold_at_least(Duration::from_secs(5));
     writer.run(async |_| ()).await.expect("free");
     assert_eq!(nodes.keys(0), ["redlock:a"]);
@@ -460,7 +463,10 @@ async fn refused_reader_pauses_and_lets_writers_through() {
         if let Some(second) = cluster.servers.get_mut(1) {
             second.kill();
         }
-        let (reading, writing) = (cluster.redlock().await, cluster.redlock().await);
+        let (reading, writing) = (
+            connected(unprotected(cluster.builder())).await,
+            connected(unprotected(cluster.builder())).await,
+        );
         let server = &cluster.servers[0];
         let begin = Instant::now();
         let reader = tokio::spawn(reading.rwlock("a").read().wait_forever().acquire());

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use harness::promptly;
+use harness::{memory_nodes, promptly};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{LockHandle, Once, Redlock, RunError};
 use tokio::task::JoinHandle;
@@ -185,7 +185,7 @@ async fn waiter_that_sees_all_nodes_restart_lets_the_validity_end() {
 async fn hold_at_most_leaves_the_same_margin_as_an_outage() {
     let margin = VALIDITY / 10;
     for (limit, has_outage) in [(60 * SECOND, true), (60 * SECOND, false), (SECOND / 10, false)] {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let guard = nodes.redlock().mutex("a").hold_at_most(limit).await.expect("free");
         let start = Instant::now();
         if has_outage {
@@ -203,7 +203,7 @@ async fn hold_at_most_leaves_the_same_margin_as_an_outage() {
 #[tokio::test(start_paused = true)]
 async fn renewal_interval_leaves_the_usual_margin() {
     for interval in [3_000, 9_693].map(Duration::from_millis) {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let mutex = nodes.redlock().mutex("a").renewal(redlock_quorum::Renewal::Every(interval));
         let guard = mutex.await.expect("free");
         sleep(60 * SECOND).await;
@@ -223,7 +223,7 @@ async fn advised_margin_applies_to_each_renewal_and_limit() {
     let second = Duration::from_secs(1);
     for (renewal, limit) in [(Never, 60 * second), (Every(3 * second), 60 * second), (WhileHeld, 5 * second)]
     {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let redlock = nodes.builder().margin(second).connect().await.expect("a node");
         let guard = redlock.mutex("a").renewal(renewal).hold_at_most(limit).await.expect("free");
         nodes.stop(0);
@@ -258,7 +258,7 @@ async fn shutdown_returns_in_time_and_keeps_the_keys() {
 async fn run_that_loses_one_lock_keeps_the_others() {
     for (kind, resources) in KINDS.into_iter().filter(|(_, resources)| resources.len() == 2) {
         for lost in 0..2 {
-            let nodes = MemoryNodes::new(3);
+            let nodes = memory_nodes(3);
             let redlock = nodes.redlock();
             let (kept, mut both) = ([resources[1 - lost]], Vec::new());
             let work = async |lock: LockHandle| {
@@ -323,7 +323,7 @@ async fn guard_dropped_after_run_until_lost_keeps_its_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn guard_after_run_until_lost_can_still_delete_its_keys() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let locks = nodes.redlock().mutex_all(["a", "b"]);
     let guard = locks.acquire().await.expect("free");
     assert_eq!(guard.run_until_lost(async { 7 }).await, Ok(7));
@@ -340,7 +340,7 @@ async fn guard_after_run_until_lost_can_still_delete_its_keys() {
 
 #[tokio::test(start_paused = true)]
 async fn work_that_ends_without_a_valid_lock_is_reported_as_lost() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     let guard = redlock.mutex("a").await.expect("free");
     let work = async { futures::FutureExt::now_or_never(redlock.shutdown(Duration::ZERO)) };
     guard.run_until_lost(work).await.expect_err("lost");
@@ -348,7 +348,7 @@ async fn work_that_ends_without_a_valid_lock_is_reported_as_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_wait_for_a_lock_left_to_expire() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let task = run("set", &redlock).await;
     nodes.lose("a");
@@ -361,7 +361,7 @@ async fn shutdown_does_not_wait_for_a_lock_left_to_expire() {
 /// Guarantee: Time to stop
 #[tokio::test(start_paused = true)]
 async fn leader_that_resigns_after_a_shutdown_is_replaced_at_once() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
     let leadership = redlock.election("a").campaign().await.expect("the only candidate");
     let next = tokio::spawn(nodes.redlock().election("a").run(|_| async { Instant::now() }));
@@ -377,7 +377,7 @@ async fn leader_that_resigns_after_a_shutdown_is_replaced_at_once() {
 /// Guarantee: Time to stop
 #[tokio::test(start_paused = true)]
 async fn leader_that_returns_after_its_loss_keeps_its_keys() {
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
     let lead = |_| async { futures::FutureExt::now_or_never(redlock.shutdown(Duration::ZERO)) };
     redlock.election("a").run(lead).await.expect("the work has returned");
@@ -387,7 +387,7 @@ async fn leader_that_returns_after_its_loss_keeps_its_keys() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_respects_hold_at_least() {
     for ttl in [SECOND, 10 * SECOND] {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let redlock = nodes.redlock();
         let guard = redlock.mutex("a").ttl(ttl).hold_at_least(5 * SECOND).await.expect("free");
         redlock.shutdown(Duration::ZERO).await;
@@ -403,7 +403,7 @@ async fn shutdown_respects_hold_at_least() {
 /// Guarantee: Fair share
 #[tokio::test(start_paused = true)]
 async fn client_whose_jobs_all_hang_lets_another_client_go_next() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     (0..3).for_each(|node| nodes.delay(node, Duration::from_millis(1)));
     let busy = nodes.redlock().mutex("a").hold_at_most(SECOND);
     for _ in 0..10 {
@@ -435,7 +435,7 @@ async fn blocking_run_after_a_loss_keeps_its_keys() {
 /// Guarantee: Reported loss
 #[tokio::test(start_paused = true)]
 async fn work_in_a_task_without_budget_is_not_polled_after_a_loss() {
-    let redlock = MemoryNodes::new(1).redlock();
+    let redlock = memory_nodes(1).redlock();
     let guard = redlock.mutex("a").await.expect("free");
     let work = std::future::poll_fn(|_| {
         assert!(!guard.is_lost(), "the work is polled after the loss");

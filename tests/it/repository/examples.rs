@@ -14,8 +14,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use harness::process::Process;
-use harness::{Cluster, LONG_TTL, promptly, until};
-use redlock_quorum::testing::{MemoryNodes, Partition};
+use harness::{Cluster, LONG_TTL, memory_nodes, promptly, until};
+use redlock_quorum::testing::Partition;
 use redlock_quorum::{FencingToken, Redlock};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -117,7 +117,7 @@ struct Store {
 
 #[tokio::test(start_paused = true)]
 async fn partitions_are_shared_evenly_while_workers_come_and_go() {
-    let (nodes, store) = (MemoryNodes::new(3), Rc::new(RefCell::new(Store::default())));
+    let (nodes, store) = (memory_nodes(3), Rc::new(RefCell::new(Store::default())));
     let start = |worker: usize| -> Redlock {
         let (redlock, store) = (nodes.redlock(), store.clone());
         let client = redlock.clone();

@@ -5,8 +5,14 @@ mod repair;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use harness::{Cluster, PROMPT, SHORT_TTL, Server, UnlessHeld, is_redis_6, over, promptly, renewed, until};
-use redlock_quorum::{AcquireError, ConnectError, Guard, NodeConfig, Redlock, RedlockBuilder, ReleaseError};
+use harness::age::protection;
+use harness::pausable::PausableClient;
+use harness::{
+    Cluster, PROMPT, SHORT_TTL, Server, UnlessHeld, is_redis_6, over, promptly, renewed, unprotected, until,
+};
+use redlock_quorum::{
+    AcquireError, ConnectError, Guard, NodeConfig, Redlock, RedlockBuilder, ReleaseError, RestartProtection,
+};
 
 /// Long enough that no lock expires during a test.
 const TTL: Duration = Duration::from_secs(100);
@@ -151,7 +157,10 @@ async fn client_without_optional_rights_works() {
         "mget",
     ] {
         let cluster = without(3, fewer).await;
-        let redlock = as_locks(&cluster).connect().await.expect(fewer);
+        // Without `INFO`, restart protection takes each server for a new one.
+        let builder =
+            if fewer.contains("info") { unprotected(as_locks(&cluster)) } else { as_locks(&cluster) };
+        let redlock = builder.connect().await.expect(fewer);
         use_lock_in_every_way(&redlock, &cluster).await;
     }
 }
@@ -215,11 +224,13 @@ async fn rights_to_a_namespace_exclude_similar_namespaces() {
 
 #[tokio::test]
 async fn each_documented_right_is_needed() {
+    // A protected vote reads the witness and its expiry.
+    let by_a_vote_or = |call| if protection() == RestartProtection::Off { call } else { "acquire" };
     for (right, missed_by) in [
         ("+set", "acquire"),
-        ("+get", "extend"),
+        ("+get", by_a_vote_or("extend")),
         // Redis 6 has no `PEXPIRE GT`.
-        ("+pttl", if is_redis_6() { "extend" } else { "inspect" }),
+        ("+pttl", by_a_vote_or(if is_redis_6() { "extend" } else { "inspect" })),
         ("+pexpire", "extend"),
         ("+del", "release"),
         ("+getrange", "inspect"),
@@ -259,12 +270,7 @@ async fn releases_refused_as_a_batch_are_sent_one_by_one() {
         // The servers do not report changed keys, because that can need extra script calls.
         let cluster = without(1, "client|tracking").await;
         // A refused release is repeated after the `node_timeout`, and would then be counted again.
-        let redlock = as_locks(&cluster)
-            .node_timeout(Duration::from_secs(3))
-            .own_thread(false)
-            .connect()
-            .await
-            .expect("a majority");
+        let redlock = PausableClient::connect(as_locks(&cluster).node_timeout(Duration::from_secs(3))).await;
         let server = &cluster.servers[0];
         let guards = join_all(["a", "b"].map(|resource| {
             let mutex = redlock.mutex(resource);
@@ -273,7 +279,7 @@ async fn releases_refused_as_a_batch_are_sent_one_by_one() {
         .await;
         server.type_in::<()>(&format!("ACL SETUSER locks {fewer}")).await;
         server.type_in::<()>("CONFIG RESETSTAT").await;
-        let releases = join_all(guards.into_iter().map(Guard::release)).await;
+        let releases = redlock.at_once(join_all(guards.into_iter().map(Guard::release))).await;
         assert_eq!(server.calls("evalsha").await, calls, "{fewer}");
         for (release, told) in releases.iter().zip(told) {
             let words = format!("{:?}", release.as_ref().map(|()| "released"));

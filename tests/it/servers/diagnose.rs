@@ -92,7 +92,7 @@ async fn diagnose_changes_nothing_on_the_server() {
         let state = async || {
             let value = server.value(&guard.key()).await;
             let changes = server.info("persistence", "rdb_changes_since_last_save").await;
-            (server.keys().await, value, changes)
+            (server.all_keys().await, value, changes)
         };
         let before = state().await;
         let diagnosis = promptly(redlock.diagnose()).await;

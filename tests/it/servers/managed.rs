@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use harness::process::free_port;
 use harness::rewriter::{CLOSE, GARNET, Rewriter};
-use harness::{Cluster, FOREIGN, LONG_TTL, Server, UnlessHeld, over, owned, promptly, until};
+use harness::{Cluster, FOREIGN, LONG_TTL, Server, UnlessHeld, over, owned, promptly, unprotected, until};
 use redlock_quorum::{
     AcquireError, ConnectError, Diagnosis, NodeConfig, Redlock, RestartProtection, Severity,
 };
@@ -17,16 +17,17 @@ pub(crate) async fn only_master(cluster: &str, arguments: &[&str]) -> Server {
         owned(&[&own, arguments].concat())
     })
     .await;
-    server.type_in::<()>(&format!("{cluster} ADDSLOTSRANGE 0 16383")).await;
-    until("the cluster is ready", async || {
-        server.type_in::<String>(&format!("{cluster} INFO")).await.contains("cluster_state:ok")
-    })
-    .await;
+    server.take_all_slots(cluster).await;
     server
 }
 
 async fn connect(address: String) -> Redlock {
     promptly(over([address]).connect()).await.expect("the server can be used")
+}
+
+/// For a server that hides its age or its role. With restart protection, each new client would wait for `max_ttl`.
+async fn connect_unprotected(address: String) -> Redlock {
+    promptly(unprotected(over([address])).connect()).await.expect("the server can be used")
 }
 
 async fn refusal(address: String) -> String {
@@ -122,13 +123,14 @@ async fn sharded_endpoint_grants_locks_in_the_advised_namespace() {
     let endpoint =
         Rewriter::before(&server, &[("_mode:cluster\r\n", "_mode:standalone\r\n"), ("os:Linux", "os:Li")])
             .await;
-    let redlock = connect(endpoint.address()).await;
+    let redlock = connect_unprotected(endpoint.address()).await;
     let error = promptly(redlock.fenced_mutex("job").acquire()).await.expect_err("keys in several slots");
     assert!(matches!(error, AcquireError::Refused(_)), "{error}");
 
     let error = error.to_string();
     let (_, advised) = error.split_once("a namespace with a hash tag, such as ").expect(&error);
-    let redlock = over([endpoint.address()]).namespace(advised).connect().await.expect("the server runs");
+    let redlock =
+        unprotected(over([endpoint.address()])).namespace(advised).connect().await.expect("the server runs");
     use_locks(&redlock).await;
     drop(promptly(redlock.election("leader").campaign()).await.expect("no other candidate"));
 }
@@ -147,7 +149,7 @@ async fn info_without_uptime_is_named_as_the_cause_of_the_wait() {
     assert!(diagnosis.nodes()[0].waits_because().is_some_and(|why| why.contains(CAUSE)), "{diagnosis:#}");
 
     // A client that can vote still warns, because the next one will wait again.
-    let diagnosis = connect(service.address()).await.diagnose().await;
+    let diagnosis = connect_unprotected(service.address()).await.diagnose().await;
     assert!(diagnosis.voting() == 1 && has_finding(&diagnosis, Severity::Warning, CAUSE), "{diagnosis:#}");
 }
 
@@ -204,7 +206,7 @@ async fn run_id_0_grants_only_plain_locks() {
     let server = Server::start().await;
     let (plain, (_master, cache)) = (Rewriter::before(&server, RUN_ID_0).await, serverless_cache().await);
     for address in [plain.address(), format!("redis+cluster://{}", cache.address())] {
-        let redlock = connect(address.clone()).await;
+        let redlock = connect_unprotected(address.clone()).await;
         let error = use_only_plain_locks(&redlock).await;
         assert!(error.contains("no run_id other than 0") && error.contains("use a server that"), "{error}");
         let diagnosis = redlock.diagnose().await;
@@ -226,7 +228,7 @@ async fn three_servers_with_run_id_0_have_three_votes() {
     let tagged = caches.iter().zip(["a", "b", "c"]);
     let clusters = tagged.map(|((_, cache), tag)| format!("redis+cluster://{}/{tag}", cache.address()));
     for addresses in [plain.iter().map(Rewriter::address).collect::<Vec<_>>(), clusters.collect()] {
-        let redlock = promptly(over(addresses).connect()).await.expect("three servers");
+        let redlock = promptly(unprotected(over(addresses)).connect()).await.expect("three servers");
         until("three votes", async || redlock.diagnose().await.voting() == 3).await;
         use_only_plain_locks(&redlock).await;
     }
@@ -255,7 +257,7 @@ async fn role_other_than_master_never_votes() {
 async fn hidden_role_grants_locks() {
     let server = Server::start().await;
     let service = Rewriter::before(&server, &[("role", "hide")]).await;
-    use_locks(&connect(service.address()).await).await;
+    use_locks(&connect_unprotected(service.address()).await).await;
 }
 
 /// Garnet replies like this by default. The rest of each real error becomes part of the reply.
@@ -313,7 +315,7 @@ async fn dragonfly_without_run_id_is_not_told_to_grant_info() {
         &[("run_id", "hidden"), ("uptime_in_days", "hidden"), ("arch_bits", "dragonfly_version")];
     let server = Server::start().await;
     let service = Rewriter::before(&server, DRAGONFLY).await;
-    let redlock = connect(service.address()).await;
+    let redlock = connect_unprotected(service.address()).await;
     let error = use_only_plain_locks(&redlock).await;
     assert!(error.contains("INFO has no run_id") && error.contains("use a server that reports"), "{error}");
     let diagnosis = redlock.diagnose().await;

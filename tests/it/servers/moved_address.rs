@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
 use harness::proxy::Proxy;
-use harness::{FOREIGN, SHORT_TTL, Server, is_redis_6, over, promptly, renewed, soon, until};
+use harness::{FOREIGN, SHORT_TTL, Server, is_redis_6, over, promptly, renewed, soon, unprotected, until};
 use redlock_quorum::{AcquireError, LeaderChange, Redlock, RedlockBuilder, RestartProtection};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
@@ -48,7 +48,7 @@ impl Pair {
 
     /// For tests that do not depend on the wait of a new or promoted server.
     fn unprotected(&self) -> RedlockBuilder {
-        over([self.url()])
+        unprotected(over([self.url()]))
     }
 
     fn protected(&self, max_ttl: Duration) -> RedlockBuilder {

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use harness::process::free_port;
 use harness::proxy::Direction;
 use harness::sentinels::Sentinel;
-use harness::{Cluster, PROMPT, Server, over, owned, until};
+use harness::{Cluster, PROMPT, Server, over, owned, unprotected, until};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use redlock_quorum::{ConnectError, NodeConfig, Redlock, RedlockBuilder};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -192,7 +192,7 @@ async fn only_cluster_member(authority: &Authority) -> Server {
     ]
     .concat();
     let server = server_as(&authority.sign(&["localhost"]), &authority.pem(), &member).await;
-    server.type_in::<()>("CLUSTER ADDSLOTSRANGE 0 16383").await;
+    server.take_all_slots("CLUSTER").await;
     server
 }
 
@@ -387,7 +387,7 @@ async fn restarted_node_is_reconnected_over_tls() {
     let builder = nodes(&cluster, "rediss://127.0.0.1:", |node| {
         node.ca_certificate(authority.pem()).client_certificate(&client.certificate, &client.key)
     });
-    let redlock = builder.connect().await.expect("a majority");
+    let redlock = unprotected(builder).connect().await.expect("a majority");
 
     cluster.servers[0].kill();
     let guard = redlock.mutex("a").acquire().await.expect("a majority is left");

@@ -40,7 +40,7 @@ async fn server_with_two_addresses_has_one_vote() {
 /// may have lost locks.
 #[tokio::test]
 async fn server_with_two_addresses_is_not_two_new_servers() {
-    let cluster = Cluster::start(2).await;
+    let cluster = Cluster::start_new(2, &[]).await;
     let [first, second] = &cluster.servers[..] else { unreachable!("two servers") };
     let names = [first.address(), second.address(), format!("localhost:{}", second.port())];
     let builder = harness::over(names).restart_protection(RestartProtection::Strict);

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use harness::cluster::RedisCluster;
-use harness::{LONG_TTL, PROMPT, Server, over, promptly, until};
+use harness::{LONG_TTL, PROMPT, Server, over, promptly, unprotected, until};
 use redlock_quorum::{Once, Redlock, RestartProtection};
 
 use super::{fingerprint, since_1970};
@@ -53,7 +53,7 @@ async fn describe(server: &Server, key: &str) -> Option<String> {
 async fn snapshot(servers: &[Server]) -> String {
     let mut keys = Vec::new();
     for server in servers {
-        for key in server.keys().await {
+        for key in server.all_keys().await {
             keys.extend(describe(server, &key).await);
         }
     }
@@ -85,13 +85,14 @@ async fn assert_stored(servers: &[Server], expected: &str) {
     }
 }
 
+/// The servers are empty, so that the snapshots show only what clients write.
 async fn client(nodes: impl IntoIterator<Item = String>) -> Redlock {
-    connected(over(nodes).holder("host/1")).await
+    connected(unprotected(over(nodes)).holder("host/1")).await
 }
 
 #[tokio::test]
 async fn each_kind_of_lock_writes_its_snapshot() {
-    let servers = [Server::start().await];
+    let servers = [Server::start_new(&[]).await];
     let (redlock, rival) = (client([servers[0].address()]).await, client([servers[0].address()]).await);
     promptly(redlock.bootstrap()).await.expect("a new namespace");
 
@@ -122,9 +123,9 @@ async fn each_kind_of_lock_writes_its_snapshot() {
 /// `reconfigure` begins a wait, which fills the fields that a voting marker lacks.
 #[tokio::test]
 async fn waiting_servers_write_their_snapshot() {
-    let servers = join_all([(); 3].map(|()| Server::start())).await;
+    let servers = join_all([(); 3].map(|()| Server::start_new(&[]))).await;
     let addresses = || servers.iter().map(Server::address);
-    let former = connected(over(addresses()).max_ttl(2 * LONG_TTL)).await;
+    let former = connected(unprotected(over(addresses())).max_ttl(2 * LONG_TTL)).await;
     promptly(former.bootstrap()).await.expect("a new namespace");
     for server in &servers {
         until("a marker", async || server.type_in("HEXISTS redlock#node process").await).await;
@@ -137,8 +138,8 @@ async fn waiting_servers_write_their_snapshot() {
 
 #[tokio::test]
 async fn promoted_server_writes_its_snapshot() {
-    let master = Server::start_with(&["--repl-diskless-sync-delay", "0"]).await;
-    let servers = [Server::start_with(&["--replicaof", "127.0.0.1", &master.port().to_string()]).await];
+    let master = Server::start_new(&["--repl-diskless-sync-delay", "0"]).await;
+    let servers = [Server::start_new(&["--replicaof", "127.0.0.1", &master.port().to_string()]).await];
     until("a replica", async || servers[0].info("replication", "master_link_status").await == "up").await;
     servers[0].type_in::<()>("REPLICAOF NO ONE").await;
     let builder = over([servers[0].address()]).restart_protection(RestartProtection::Strict);
@@ -151,7 +152,7 @@ async fn promoted_server_writes_its_snapshot() {
 async fn cluster_clients_write_their_snapshots() {
     let snapshots = [("", include_str!("one_vote.txt")), ("?votes=3", include_str!("three_votes.txt"))];
     join_all(snapshots.map(async |(options, expected)| {
-        let cluster = RedisCluster::start(3, HOUR).await;
+        let cluster = RedisCluster::start_unused(3, HOUR).await;
         let redlock = client([cluster.address() + options]).await;
         promptly(redlock.bootstrap()).await.expect("a new namespace");
         let _guard = acquired(redlock.mutex("mutex")).await;

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::fmt::Write;
 use std::rc::Rc;
 
+use harness::memory_nodes;
 use redlock_quorum::testing::{FaultKind, FaultPlan, MemoryNodes};
 use tokio::time::{Instant, sleep};
 
@@ -12,7 +13,7 @@ use crate::common::{in_paused_time, ms, only_test, secs};
 #[test]
 fn fault_plan_ends_by_itself_or_when_dropped() {
     in_paused_time(async {
-        let nodes = MemoryNodes::new(5);
+        let nodes = memory_nodes(5);
         let redlock = nodes.redlock();
         let start = Instant::now();
         let plan = FaultPlan::seeded(3).at_most(5).every(ms(100)).length(secs(20));
@@ -32,7 +33,7 @@ fn fault_plan_ends_by_itself_or_when_dropped() {
 
         // If the plan is dropped at any moment, all faults end.
         for millis in 0..200 {
-            let nodes = MemoryNodes::new(5);
+            let nodes = memory_nodes(5);
             let redlock = nodes.redlock();
             let faults = nodes.disturb(plan.clone());
             sleep(ms(millis * 17)).await;
@@ -50,7 +51,7 @@ fn fault_plan_ends_by_itself_or_when_dropped() {
 #[test]
 fn fault_plan_produces_every_kind_of_fault() {
     in_paused_time(async {
-        let nodes = MemoryNodes::new(5);
+        let nodes = memory_nodes(5);
         let redlock = nodes.redlock();
         let all =
             FaultKind::WITHIN_PROMISE.into_iter().chain(FaultKind::BEYOND_PROMISE).chain([FaultKind::Flush]);

@@ -6,6 +6,7 @@ use std::convert::identity;
 use std::time::Duration;
 
 use futures::future::join_all;
+use harness::memory_nodes;
 use harness::size::sized;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -71,7 +72,7 @@ async fn lock_that_nodes_in_memory_have_lost_has_one_holder() {
     for loss in LOSSES {
         assert!(!two_hold(nodes(), identity, loss).await);
         assert!(two_hold(nodes(), |builder| builder.restart_protection(RestartProtection::Off), loss).await);
-        assert!(two_hold(MemoryNodes::new(3), identity, loss).await);
+        assert!(two_hold(memory_nodes(3), identity, loss).await);
     }
     assert!(two_hold(nodes(), RedlockBuilder::allow_eviction, EVICT).await);
     assert!(two_hold(nodes(), identity, |nodes, node| nodes.lose_on(node, "a")).await);

@@ -1,7 +1,7 @@
 //! Each fault of `MemoryNodes`, and its effect on locks. Time is paused, so that each test is fast and always gives the same
 //! result.
 
-use harness::UnlessHeld;
+use harness::{UnlessHeld, memory_nodes};
 use redlock_quorum::AcquireError;
 use redlock_quorum::testing::{MemoryNodes, Partition, Skew};
 use tokio::time::{Instant, sleep, timeout};
@@ -15,7 +15,7 @@ fn keys(nodes: &MemoryNodes) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn majority_stalled_for_less_than_the_ttl_keeps_the_lock() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let guard = nodes.redlock().mutex("a").ttl(secs(1)).acquire().await.expect("free");
     for _ in 0..10 {
         (0..3).for_each(|node| nodes.stall(node));
@@ -30,7 +30,7 @@ async fn majority_stalled_for_less_than_the_ttl_keeps_the_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn commands_to_a_node_that_stops_are_lost() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     nodes.stall(2);
     let guard = nodes.redlock().mutex("a").acquire().await.expect("two of three nodes are sufficient");
     nodes.stop(2);
@@ -54,7 +54,7 @@ async fn commands_to_a_node_that_stops_are_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn release_during_an_outage_is_done_after_it() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     for (what, away) in [
         ("stopped", &(|| nodes.stop(1)) as &dyn Fn()),
@@ -82,7 +82,7 @@ async fn release_during_an_outage_is_done_after_it() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_drops_its_replies_executes_the_commands() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     nodes.drop_replies(0);
     let guard = redlock.mutex("a").acquire().await.expect("two of three nodes are sufficient");
@@ -100,7 +100,7 @@ async fn node_that_drops_its_replies_executes_the_commands() {
 
 #[tokio::test(start_paused = true)]
 async fn acquire_does_not_wait_for_late_answers() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     nodes.delay(0, ms(150));
     nodes.delay(1, ms(50));
@@ -122,7 +122,7 @@ async fn acquire_does_not_wait_for_late_answers() {
 
 #[tokio::test(start_paused = true)]
 async fn commands_in_a_one_way_partition_are_executed() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     nodes.partition(&ours, [0, 1], Partition::AnswersLost);
     let trying = tokio::spawn({
@@ -145,7 +145,7 @@ async fn commands_in_a_one_way_partition_are_executed() {
 
 #[tokio::test(start_paused = true)]
 async fn delayed_commands_arrive_late_and_in_order() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     nodes.partition(&ours, 0..3, Partition::CommandsHeld);
     let error = ours.mutex("a").acquire_timeout(ms(500)).acquire().await.expect_err("no node answers");
@@ -165,7 +165,7 @@ async fn delayed_commands_arrive_late_and_in_order() {
 
 #[tokio::test(start_paused = true)]
 async fn new_partition_replaces_the_old_one_for_all_clones() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let ours = nodes.redlock();
     let same = ours.clone().namespace("other");
     nodes.partition(&same, [0, 1], Partition::CommandsHeld);
@@ -180,7 +180,7 @@ async fn new_partition_replaces_the_old_one_for_all_clones() {
 
 #[tokio::test(start_paused = true)]
 async fn restart_with_data_loses_no_lock() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     let guard = ours.mutex("a").ttl(secs(1)).acquire().await.expect("free");
     for _ in 0..5 {
@@ -194,7 +194,7 @@ async fn restart_with_data_loses_no_lock() {
 
 #[tokio::test(start_paused = true)]
 async fn restart_without_data_loses_held_locks() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let (ours, theirs) = (nodes.redlock(), nodes.redlock());
     nodes.stop(2);
     let guard = ours.mutex("a").ttl(secs(1)).acquire().await.expect("two of three nodes are sufficient");
@@ -221,7 +221,7 @@ async fn restart_without_data_loses_held_locks() {
 
 #[tokio::test(start_paused = true)]
 async fn eviction_on_two_nodes_is_a_loss() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let guard = nodes.redlock().mutex("a").ttl(secs(1)).acquire().await.expect("free");
     nodes.evict(0, "a");
     nodes.evict(2, "b"); // does not exist
@@ -285,13 +285,13 @@ async fn clients_with_the_same_name_keep_separate_keys() {
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "a client of these nodes")]
 async fn partition_of_a_foreign_client_panics() {
-    let others = MemoryNodes::new(3);
-    MemoryNodes::new(3).partition(&others.redlock(), [0], Partition::CommandsLost);
+    let others = memory_nodes(3);
+    memory_nodes(3).partition(&others.redlock(), [0], Partition::CommandsLost);
 }
 
 #[tokio::test(start_paused = true)]
 async fn call_on_dropped_stalled_nodes_fails_at_once() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     (0..2).for_each(|node| nodes.stall(node));
     let start = Instant::now();

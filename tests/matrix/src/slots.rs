@@ -66,7 +66,7 @@ pub(crate) async fn rebalance(cluster: &RedisCluster, masters: Range<usize>) {
 
 /// Migrates the slots that have keys. The empty ones move in one step, because thousands of migrations take minutes of CPU time.
 async fn move_slots(cluster: &RedisCluster, slots: &[u16], from: &Server, to: &Server) {
-    let keys = from.keys().await;
+    let keys = from.all_keys().await;
     let tags: BTreeSet<_> = keys.iter().filter_map(|key| key.strip_prefix('{')?.split('}').next()).collect();
     let mut empty = slots.to_vec();
     for tag in tags {

@@ -3,6 +3,7 @@
 use std::process::{Command, Output};
 
 use harness::size::sized;
+use harness::storm::seed;
 
 fn soak(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redlock-soak"));
@@ -14,7 +15,7 @@ fn soak(arguments: &[&str]) -> Output {
 /// Guarantee: One holder
 #[test]
 fn soak_under_random_faults_loses_no_increment() {
-    let output = soak(&[sized("15", "300")]);
+    let output = soak(&[sized("15", "300"), "--seed", &seed().to_string()]);
     assert!(output.status.success(), "see the report above");
 }
 

@@ -32,7 +32,7 @@ fn tested_recipe_is_the_displayed_code() {
 /// Of 100 cents, a former holder (0) withdraws 10, and the next holder (1) withdraws 1. Their statements arrive in this order.
 /// Returns which of them succeeded, and the balance.
 async fn withdraw_twice(order: [usize; 4]) -> Result<(Vec<bool>, i64), Error> {
-    let (nodes, connection) = (MemoryNodes::new(3), Rc::new(Connection::open_in_memory()?));
+    let (nodes, connection) = (MemoryNodes::seeded(3, 1), Rc::new(Connection::open_in_memory()?));
     connection
         .execute_batch("CREATE TABLE account (id, cents, token); INSERT INTO account VALUES (7, 100, 0)")?;
     let mut clients = Vec::new();

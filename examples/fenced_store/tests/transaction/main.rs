@@ -95,7 +95,7 @@ fn tested_recipe_is_the_displayed_code() {
 
 #[tokio::test]
 async fn payment_that_loses_its_lock_in_the_commit_succeeds_once() -> Result<(), Error> {
-    let (nodes, database) = (MemoryNodes::new(3), create_database()?);
+    let (nodes, database) = (MemoryNodes::seeded(3, 1), create_database()?);
     let (here, there) = (nodes.redlock(), nodes.redlock());
     let (at_commit, committing) = oneshot::channel();
     let mut db = Client { at_commit: Some(at_commit), ..Client::new(&database) };
@@ -117,7 +117,7 @@ async fn payment_that_loses_its_lock_in_the_commit_succeeds_once() -> Result<(),
 
 #[tokio::test]
 async fn retry_of_a_caller_dropped_in_the_commit_pays_nothing() -> Result<(), Error> {
-    let (redlock, database) = (MemoryNodes::new(3).redlock(), create_database()?);
+    let (redlock, database) = (MemoryNodes::seeded(3, 1).redlock(), create_database()?);
     let (at_commit, committing) = oneshot::channel();
     let mut db = Client { at_commit: Some(at_commit), ..Client::new(&database) };
     tokio::select! {
@@ -132,7 +132,7 @@ async fn retry_of_a_caller_dropped_in_the_commit_pays_nothing() -> Result<(), Er
 
 #[tokio::test]
 async fn stale_holder_is_refused_and_its_retry_pays() -> Result<(), Error> {
-    let (nodes, database) = (MemoryNodes::new(3), create_database()?);
+    let (nodes, database) = (MemoryNodes::seeded(3, 1), create_database()?);
     let (here, there) = (nodes.redlock(), nodes.redlock());
     let (at_begin, beginning) = oneshot::channel();
     let mut db = Client { at_begin: Some(at_begin), ..Client::new(&database) };

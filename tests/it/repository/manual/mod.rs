@@ -102,7 +102,7 @@ mod tutorial {
 
     #[tokio::test(start_paused = true)]
     async fn two_exports_run_one_after_the_other() {
-        let (nodes, start) = (redlock_quorum::testing::MemoryNodes::new(1), tokio::time::Instant::now());
+        let (nodes, start) = (harness::memory_nodes(1), tokio::time::Instant::now());
         let (one, other) = (nodes.redlock(), nodes.redlock());
         tokio::try_join!(export(&one), export(&other)).expect("both get the lock");
         assert_eq!(start.elapsed().as_secs(), 30);
@@ -163,7 +163,7 @@ mod service {
 
     #[tokio::test(start_paused = true)]
     async fn follower_at_shutdown_ends_without_an_error() {
-        let nodes = redlock_quorum::testing::MemoryNodes::new(1);
+        let nodes = harness::memory_nodes(1);
         let _leader = nodes.redlock().election("dispatcher").campaign().await.expect("no other candidate");
         let follower = nodes.redlock();
         let stop = async {

@@ -1,13 +1,14 @@
 //! The recipes for a service that already has an election.
 
 mod follow {
-    use redlock_quorum::testing::{MemoryNodes, Partition};
+    use harness::memory_nodes;
+    use redlock_quorum::testing::Partition;
 
     include!("follow.rs");
 
     #[tokio::test(start_paused = true)]
     async fn follower_finds_the_successor_of_a_partitioned_leader() {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let follower = scheduler(&nodes.redlock(), "c:80");
         let found = async || address_of_leader(&follower).await.expect("the node runs");
         assert_eq!(found().await, None);
@@ -25,6 +26,7 @@ mod follow {
 mod tick {
     use std::sync::{Arc, Mutex};
 
+    use harness::memory_nodes;
     use harness::promptly;
     use redlock_quorum::AcquireError;
     use redlock_quorum::testing::{MemoryNodes, Partition};
@@ -104,7 +106,7 @@ mod tick {
 
     #[tokio::test(start_paused = true)]
     async fn stopped_leader_finishes_its_tick_and_then_resigns() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let store = Arc::default();
         let leader = Replica::start(&nodes, &store).await;
         let follower = Replica::start(&nodes, &store).await;
@@ -119,14 +121,14 @@ mod tick {
 
     #[tokio::test(start_paused = true)]
     async fn refused_campaign_returns_its_error() {
-        let redlock = connected(MemoryNodes::new(1).builder().read_only()).await;
+        let redlock = connected(memory_nodes(1).builder().read_only()).await;
         let result = promptly(tick_while_leading(&redlock, &CancellationToken::new(), async |_| ())).await;
         assert!(matches!(result.expect_err("refused").downcast_ref(), Some(AcquireError::Refused(_))));
     }
 
     #[tokio::test(start_paused = true)]
     async fn leader_whose_tick_panics_resigns() {
-        let nodes = MemoryNodes::new(1);
+        let nodes = memory_nodes(1);
         let redlock = nodes.redlock();
         let service = async move {
             tick_while_leading(&redlock, &CancellationToken::new(), async |_| panic!("a bug")).await

@@ -1,6 +1,6 @@
 //! The recipe "Graceful shutdown", with real signals.
 
-use harness::{PROMPT, Server, over, promptly, until};
+use harness::{PROMPT, Server, memory_nodes, over, promptly, until};
 use redlock_quorum::ConnectError;
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use rustix::process::{Pid, Signal, getpid, kill_process};
@@ -138,7 +138,7 @@ async fn partitioned_leader_stops_and_campaigns_again() {
 async fn failed_task_drains_the_others_and_fails_the_service() {
     // The task fails while the service runs, or only during the drain.
     for (panics, fails_after) in [(false, SECOND), (true, SECOND), (false, MINUTE), (true, MINUTE)] {
-        let (nodes, stop, mut tasks) = (MemoryNodes::new(1), CancellationToken::new(), Tasks::new());
+        let (nodes, stop, mut tasks) = (memory_nodes(1), CancellationToken::new(), Tasks::new());
         let redlock = nodes.redlock();
         tasks.spawn(async move {
             sleep(fails_after).await;
@@ -161,7 +161,7 @@ async fn failed_task_drains_the_others_and_fails_the_service() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_work_of_a_leader_fails_its_task() {
-    let (redlock, stop) = (MemoryNodes::new(1).redlock(), CancellationToken::new());
+    let (redlock, stop) = (memory_nodes(1).redlock(), CancellationToken::new());
     let work = async |_term| {
         sleep(SECOND).await;
         Err("the outbox is broken".into())
@@ -193,7 +193,7 @@ async fn helper_service_that_fails() {
     let error = serve(Redlock::builder(), migration::never_granted, no_tasks).await.expect_err("no nodes");
     assert!(error.is::<ConnectError>(), "{error}");
 
-    let nodes = MemoryNodes::new(1);
+    let nodes = memory_nodes(1);
     let ended = serve(nodes.builder(), async |_| Err("no database".into()), no_tasks).await;
     assert_eq!(ended.expect_err("the migration has failed").to_string(), "no database");
 
@@ -236,7 +236,7 @@ async fn helper_service_that_is_stopped_during_its_start() {
     assert_stops(over([address]), async { (listener.accept().await.expect("the service connects"), clock) })
         .await;
 
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let _migrating = acquired(nodes.redlock().mutex("migrate")).await;
     assert_stops(nodes.builder(), sleep(MINUTE)).await;
 }

@@ -42,15 +42,13 @@ mod scheduled_job {
     use std::future::pending;
     use std::sync::{Arc, Mutex};
 
-    use redlock_quorum::testing::MemoryNodes;
-
     use crate::common::HOUR;
 
     include!("schedule.rs");
 
     #[tokio::test(start_paused = true)]
     async fn each_hour_gets_one_report_although_its_first_run_hangs_and_its_second_fails() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let attempts = Arc::new(Mutex::new(Vec::new()));
         for _ in 0..2 {
             let (redlock, attempts) = (nodes.redlock(), attempts.clone());
@@ -77,13 +75,12 @@ mod scheduled_job {
 }
 
 mod hourly_job {
-    use redlock_quorum::testing::MemoryNodes;
 
     include!("hourly.rs");
 
     #[tokio::test(start_paused = true)]
     async fn job_runs_after_the_lock_of_a_dead_machine_expires() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let redlock = nodes.redlock();
         nodes.hold("once:report", Duration::from_secs(10));
         every_hour(&redlock, async { Ok(()) }).await.expect("all nodes run");
@@ -93,7 +90,7 @@ mod hourly_job {
 
     #[tokio::test(start_paused = true)]
     async fn failed_job_is_reported_and_repeated_by_another_machine() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let (here, there) = (nodes.redlock(), nodes.redlock());
         let failed = every_hour(&here, async { Err("no mail server".into()) }).await;
         assert_eq!(failed.expect_err("the job has failed").to_string(), "no mail server");
@@ -153,7 +150,7 @@ mod nested_locks {
 
     #[tokio::test(start_paused = true)]
     async fn leader_runs_the_import_in_a_spawned_task() {
-        let redlock = MemoryNodes::new(3).redlock();
+        let redlock = harness::memory_nodes(3).redlock();
         let lead = async move {
             let election = redlock.election("importer");
             election.run(async |_leader| import(&redlock, "monday", async || Ok(())).await).await
@@ -163,7 +160,7 @@ mod nested_locks {
 
     #[tokio::test(start_paused = true)]
     async fn failed_work_is_reported_and_not_recorded() {
-        let redlock = MemoryNodes::new(3).redlock();
+        let redlock = harness::memory_nodes(3).redlock();
         let failed = import(&redlock, "monday", async || Err("no database".into())).await;
         assert_eq!(failed.expect_err("the work has failed").to_string(), "no database");
         assert!(imports(&redlock).await);
@@ -171,7 +168,7 @@ mod nested_locks {
 
     #[tokio::test(start_paused = true)]
     async fn timeout_of_the_inner_lock_is_reported_and_not_recorded() {
-        let redlock = MemoryNodes::new(3).redlock();
+        let redlock = harness::memory_nodes(3).redlock();
         let guard = redlock.mutex("ledger").await.expect("free");
         import(&redlock, "monday", async || Ok(())).await.expect_err("the ledger is held");
         drop(guard);
@@ -181,14 +178,14 @@ mod nested_locks {
 
 mod mark {
     use redlock_quorum::AcquireError;
-    use redlock_quorum::testing::MemoryNodes;
+
     use tokio::time::sleep;
 
     include!("mark.rs");
 
     #[tokio::test(start_paused = true)]
     async fn one_caller_is_first_in_each_hour_although_a_node_loses_the_mark() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let (here, there) = (nodes.redlock(), nodes.redlock());
         let is_first = async |redlock| is_first_in_an_hour(redlock, "42").await.expect("a quorum");
         for _hour in 0..2 {
@@ -203,7 +200,7 @@ mod mark {
 
     #[tokio::test(start_paused = true)]
     async fn lock_of_a_dead_caller_is_not_taken_for_the_mark() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let redlock = nodes.redlock();
         nodes.hold("once:seen:42", Duration::from_secs(10));
         let result = is_first_in_an_hour(&redlock, "42").await;
@@ -216,7 +213,7 @@ mod mark {
 mod payment {
     use std::cell::Cell;
 
-    use redlock_quorum::testing::{MemoryNodes, Partition};
+    use redlock_quorum::testing::Partition;
     use tokio::time::{sleep, timeout};
 
     use crate::common::{MINUTE, secs};
@@ -236,7 +233,7 @@ mod payment {
 
     #[tokio::test(start_paused = true)]
     async fn request_repeated_after_a_dropped_handler_charges_once() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let (here, there) = (nodes.redlock(), nodes.redlock());
         let request = async |redlock| pay(redlock, "key".to_owned()).await.ok();
         timeout(secs(1), request(&here)).await.expect_err("the browser gives up");
@@ -252,7 +249,7 @@ mod payment {
 
     #[tokio::test(start_paused = true)]
     async fn request_abandoned_in_an_outage_is_not_charged_later() {
-        let nodes = MemoryNodes::new(1);
+        let nodes = harness::memory_nodes(1);
         let redlock = nodes.redlock();
         nodes.stop(0);
         timeout(secs(1), pay(&redlock, "key".to_owned())).await.expect_err("the browser gives up");
@@ -264,7 +261,7 @@ mod payment {
 
     #[tokio::test(start_paused = true)]
     async fn charge_that_loses_its_lock_is_reported_as_paid() {
-        let nodes = MemoryNodes::new(1);
+        let nodes = harness::memory_nodes(1);
         let redlock = nodes.redlock();
         let outage = async {
             sleep(secs(1)).await;
@@ -279,7 +276,7 @@ mod migration {
     use std::cell::RefCell;
 
     use redlock_quorum::RunError;
-    use redlock_quorum::testing::{MemoryNodes, Partition};
+    use redlock_quorum::testing::Partition;
     use tokio::time::sleep;
 
     use crate::common::{MINUTE, secs};
@@ -303,7 +300,7 @@ mod migration {
 
     #[tokio::test(start_paused = true)]
     async fn replicas_migrate_once_and_again_for_a_recreated_database() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         for database in [Database::default(), Database::default()] {
             let start_replica = async || {
                 migrate(&nodes.redlock(), database.apply_missing_versions()).await.expect("all nodes run");
@@ -315,7 +312,7 @@ mod migration {
 
     #[tokio::test(start_paused = true)]
     async fn partitioned_replica_fails_and_the_next_one_continues() {
-        let (nodes, database) = (MemoryNodes::new(3), Database::default());
+        let (nodes, database) = (harness::memory_nodes(3), Database::default());
         let (here, there) = (nodes.redlock(), nodes.redlock());
         let take_over = async {
             sleep(secs(90)).await;
@@ -331,7 +328,7 @@ mod migration {
 
 mod blocking_work {
     use redlock_quorum::RunError;
-    use redlock_quorum::testing::MemoryNodes;
+
     use tokio::sync::{mpsc, oneshot};
     use tokio::task::JoinHandle;
 
@@ -354,7 +351,7 @@ mod blocking_work {
 
     #[tokio::test]
     async fn thread_of_a_dropped_caller_keeps_the_lock() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let (caller, mut pages) = start_export(nodes.redlock());
         let mut page = promptly(pages.recv()).await;
         caller.abort();
@@ -373,7 +370,7 @@ mod blocking_work {
 
     #[tokio::test]
     async fn thread_that_loses_its_lock_writes_no_further_page() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let redlock = nodes.redlock();
         let (caller, mut pages) = start_export(redlock.clone());
         let page = promptly(pages.recv()).await.expect("the first page");
@@ -426,7 +423,7 @@ mod blocking_program {
 mod leader {
     use std::cell::RefCell;
 
-    use redlock_quorum::testing::{MemoryNodes, Partition};
+    use redlock_quorum::testing::Partition;
     use tokio::time::{Instant, sleep};
 
     include!("lead.rs");
@@ -453,7 +450,7 @@ mod leader {
 
     #[tokio::test(start_paused = true)]
     async fn leader_outlasts_errors_and_a_partition_and_ends_at_the_shutdown() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let start = |redlock: Redlock| tokio::spawn(async move { lead(&redlock).await });
         let (leader, follower) = (nodes.redlock(), nodes.redlock());
         let leading = start(leader.clone());
@@ -484,7 +481,7 @@ mod sharding {
 
     #[tokio::test(start_paused = true)]
     async fn clients_agree_on_the_group_even_while_one_is_down() {
-        let groups = [3, 3, 3].map(MemoryNodes::new);
+        let groups = [3, 3, 3].map(harness::memory_nodes);
         let connect = || groups.each_ref().map(MemoryNodes::redlock);
         let (ours, theirs) = (connect(), connect());
         let names: Vec<_> = (0..300).map(|number| format!("cart/{number}")).collect();
@@ -506,7 +503,7 @@ mod sharding {
     /// Another hash would move the locks of users who copy the recipe again.
     #[tokio::test(start_paused = true)]
     async fn group_follows_the_published_values_of_fnv_1a() {
-        let groups = [1; 7].map(MemoryNodes::new);
+        let groups = [1; 7].map(harness::memory_nodes);
         let clients = groups.each_ref().map(MemoryNodes::redlock);
         for (name, hash) in [("a", 0xe40c_292c_usize), ("foobar", 0xbf9c_f968)] {
             let _guard = mutex(&clients, name).acquire().await.expect("free");
@@ -517,14 +514,14 @@ mod sharding {
 
 mod limit {
     use redlock_quorum::RunError;
-    use redlock_quorum::testing::MemoryNodes;
+
     use tokio::time::Instant;
 
     include!("limit.rs");
 
     #[tokio::test(start_paused = true)]
     async fn hung_work_stops_a_second_before_the_next_holder() {
-        let nodes = MemoryNodes::new(3);
+        let nodes = harness::memory_nodes(3);
         let start = Instant::now();
         let result = report_lock(&nodes.redlock()).run(|_| std::future::pending::<()>()).await;
         assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
@@ -928,7 +925,7 @@ mod cancellation_token {
 
     #[tokio::test(start_paused = true)]
     async fn dropped_caller_cancels_the_token() {
-        let (redlock, mut kept) = (MemoryNodes::new(1).redlock(), None);
+        let (redlock, mut kept) = (harness::memory_nodes(1).redlock(), None);
         let work = async |token| {
             kept = Some(token);
             std::future::pending::<()>().await;

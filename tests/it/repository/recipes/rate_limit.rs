@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 
 use futures::future::{join_all, try_join_all};
 use harness::proxy::{Direction, Proxy};
-use harness::{Cluster, over, promptly};
-use redlock_quorum::testing::{MemoryNodes, Partition};
+use harness::{Cluster, memory_nodes, over, promptly};
+use redlock_quorum::testing::Partition;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -46,7 +46,7 @@ async fn busy_client_starves_no_distant_waiter() {
 #[tokio::test(start_paused = true)]
 async fn each_caller_makes_one_call_per_second_up_to_the_limit() {
     for (callers, rate) in [(1, 1), (PERMITS, PERMITS), (3 * PERMITS, PERMITS)] {
-        let redlock = MemoryNodes::new(3).redlock();
+        let redlock = memory_nodes(3).redlock();
         let calls = Cell::new(0);
         let call_in_a_loop = async || {
             loop {
@@ -60,7 +60,7 @@ async fn each_caller_makes_one_call_per_second_up_to_the_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_calls_keep_the_rate() {
-    let redlock = MemoryNodes::new(3).redlock();
+    let redlock = memory_nodes(3).redlock();
     let starts = RefCell::new(Vec::new());
     for _ in 0..200 {
         let call = limit_rate(&redlock, async { starts.borrow_mut().push(Instant::now()) });
@@ -73,7 +73,7 @@ async fn cancelled_calls_keep_the_rate() {
 
 #[tokio::test(start_paused = true)]
 async fn loss_during_the_sleep_keeps_the_stored_reply() {
-    let nodes = MemoryNodes::new(3);
+    let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let mut reply = None;
     let lose_permits = async {
@@ -90,7 +90,7 @@ async fn loss_during_the_sleep_keeps_the_stored_reply() {
 #[tokio::test(start_paused = true)]
 async fn crash_keeps_the_rate_only_with_a_ttl_of_the_period() {
     for (ttl, keeps_rate) in [(secs(1), true), (ms(500), false)] {
-        let nodes = MemoryNodes::new(3);
+        let nodes = memory_nodes(3);
         let crashing = nodes.builder().ttl(ttl).connect().await.expect("valid");
         let start = Instant::now();
         let mut calls = try_join_all((0..PERMITS).map(|_| limit_rate(&crashing, async {})));

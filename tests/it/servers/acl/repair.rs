@@ -192,7 +192,11 @@ async fn assert_probes_once(rules: String, later: &'static str) {
 #[tokio::test]
 async fn probe_ends_if_scripts_and_commands_have_other_permissions() {
     for scripts in SCRIPT_RULES {
-        assert_probes_once(format!("{scripts} ~shop:* ~shop#*"), "resetkeys ~shop:* -@sortedset").await;
+        assert_probes_once(
+            format!("{scripts} ~shop:* ~shop#*"),
+            "resetkeys ~shop:* ~redlock#witness -@sortedset",
+        )
+        .await;
         // It has neither selectors nor write-only keys.
         if is_redis_6() {
             continue;
@@ -230,5 +234,5 @@ async fn rules_for_called_scripts() -> String {
 async fn probe_ends_if_only_listed_scripts_may_run() {
     let scripts = rules_for_called_scripts().await;
     let rules = format!("-eval -evalsha -script {scripts} ~shop:* ~shop#*");
-    assert_probes_once(rules, "resetkeys ~shop:*").await;
+    assert_probes_once(rules, "resetkeys ~shop:* ~redlock#witness").await;
 }

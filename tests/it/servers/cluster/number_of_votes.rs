@@ -74,8 +74,10 @@ async fn votes_changed_as_documented_refuse_the_former_number() {
     // The copies do not replace a key that is known to be missing.
     cluster.masters[0].type_in::<()>("ACL SETUSER locks -set").await;
     cluster.masters[0].delete(KEY).await;
-    until("the replica is in step", async || cluster.replicas[0].keys().await.iter().all(|key| key != KEY))
-        .await;
+    until("the replica is in step", async || {
+        cluster.replicas[0].all_keys().await.iter().all(|key| key != KEY)
+    })
+    .await;
     let error = refusal(&three_votes).await;
     assert!(error.contains(&format!("cannot store {KEY}")) && error.contains("NOPERM"), "{error}");
     cluster.masters[0].type_in::<()>("ACL SETUSER locks +set").await;
@@ -141,8 +143,8 @@ async fn advice_for_a_cluster_with_one_master_gives_a_lock() {
 
 #[tokio::test]
 async fn read_only_client_stores_nothing() {
-    let cluster = RedisCluster::start(3, NEVER_DOWN).await;
-    let keys = async || join_all(cluster.masters.iter().map(Server::keys)).await.concat();
+    let cluster = RedisCluster::start_unused(3, NEVER_DOWN).await;
+    let keys = async || join_all(cluster.masters.iter().map(Server::all_keys)).await.concat();
     let address = cluster.address() + "?votes=3";
     let reader = builder(&*address).read_only().connect_lazy().expect("valid settings");
     until("all nodes can vote", async || reader.diagnose().await.voting() == 3).await;

@@ -52,7 +52,7 @@ async fn open_slot_with_three_votes_stops_no_lock() {
     // Without copies, a new client must find the key on the importing master.
     open_slot("redlock", &cluster.masters[0], &cluster.masters[1], |_| true).await;
     until("the replica is in step", async || {
-        cluster.replicas[0].keys().await.iter().all(|key| key != "{redlock}#votes")
+        cluster.replicas[0].all_keys().await.iter().all(|key| key != "{redlock}#votes")
     })
     .await;
     for (master, copy) in cluster.masters.iter().zip(COPIES) {
@@ -65,7 +65,7 @@ async fn open_slot_with_three_votes_stops_no_lock() {
     busy.progress().await;
     trouble_with(&holder, &format!("ASK: the hash slot {slot} is being moved")).await;
     promptly(renewed(&guard)).await;
-    let imported = cluster.masters[1].keys().await;
+    let imported = cluster.masters[1].all_keys().await;
     assert!(guard.is_valid() && imported.iter().any(|key| key.ends_with(":held")), "{imported:?}");
     busy.finish().await;
 }
@@ -103,8 +103,10 @@ async fn moved_vote_counts_once(moved: &str, from: usize, to: usize) {
     all_vote(&holder).await;
     let guard = soon(FAILOVER, holder.fenced_mutex("held").acquire()).await.expect("free");
     for master in &cluster.masters {
-        until("each node has the key", async || master.keys().await.iter().any(|key| key.ends_with(":held")))
-            .await;
+        until("each node has the key", async || {
+            master.all_keys().await.iter().any(|key| key.ends_with(":held"))
+        })
+        .await;
     }
     let started = Instant::now();
     cluster.move_slot(moved, &cluster.masters[from], &cluster.masters[to]).await;

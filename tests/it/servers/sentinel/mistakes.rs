@@ -31,6 +31,8 @@ async fn sentinel_without_the_password_is_named_until_it_has_it() {
     // No failover begins with this quorum.
     let mut sentinels = vec![Sentinel::start(&master, 2, DOWN_AFTER, |_, _| Vec::new()).await];
     sentinels.push(Sentinel::start(&master, 2, FAILOVER * 3, |_, _| Vec::new()).await);
+    // Otherwise, its first ping would be unanswered since its start, a day ago.
+    sentinels[1].type_in::<()>("SENTINEL RESET mymaster").await.expect("an operator");
     let redlock = connect(address(&sentinels)).await;
 
     let (strangers, two) = ("do not all know each other", "only two Sentinels");

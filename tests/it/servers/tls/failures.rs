@@ -112,11 +112,7 @@ async fn refused_session_ticket_leads_to_the_table() {
     let member = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--tls-cluster", "yes"];
     let more = ["--cluster-announce-ip", "127.0.0.1", "--tls-session-caching", "no"];
     let server = server_as(&ours.sign(&HERE), &ours.pem(), &[&member[..], &more, &ASKING].concat()).await;
-    server.type_in::<()>("CLUSTER ADDSLOTSRANGE 0 16383").await;
-    until("a complete cluster", async || {
-        server.type_in::<String>("CLUSTER INFO").await.contains("cluster_state:ok")
-    })
-    .await;
+    server.take_all_slots("CLUSTER").await;
     let client = ours.sign(&HERE);
     let node = NodeConfig::new(format!("rediss+cluster://{}", server.address()))
         .ca_certificate(ours.pem())
