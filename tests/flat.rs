@@ -31,7 +31,7 @@ fn heap_bytes() -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn client_after_ten_thousand_locks_uses_no_more_memory() {
+async fn lengthy_client_after_ten_thousand_locks_uses_no_more_memory() {
     let _alone = alone_in_process().await;
     let cluster = Cluster::start(NODES).await;
     let redlock = cluster.redlock().await;
@@ -62,7 +62,7 @@ async fn assert_flat(step: impl AsyncFn(String)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_in_memory_forget_expired_records() {
+async fn heavy_nodes_in_memory_forget_expired_records() {
     let redlock = memory_nodes(1).redlock();
     assert_flat(async |name| {
         let job = redlock.once("request").slot(name).remember(Duration::from_secs(1));
@@ -72,7 +72,7 @@ async fn nodes_in_memory_forget_expired_records() {
 }
 
 #[tokio::test]
-async fn memory_of_the_process_forgets_old_names_and_clients() {
+async fn heavy_memory_of_the_process_forgets_old_names_and_clients() {
     assert_flat(async |name| {
         let redlock = Redlock::connect("memory://").await.expect("valid");
         drop(redlock.fenced_mutex(&name).acquire().await.expect("free"));
@@ -82,7 +82,7 @@ async fn memory_of_the_process_forgets_old_names_and_clients() {
 }
 
 #[test]
-fn client_in_an_idle_runtime_collects_no_changes_of_elections() {
+fn heavy_client_in_an_idle_runtime_collects_no_changes_of_elections() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let (idle, busy) = (runtime(), runtime());
     let connect = || Redlock::builder().nodes("memory://").namespace("idle").own_thread(false).connect();

@@ -196,7 +196,7 @@ fn assert_env_logger_hears_only_problems(nodes: &str) {
 }
 
 #[test]
-fn healthy_use_logs_no_warning() {
+fn lengthy_healthy_use_logs_no_warning() {
     let servers = Runtime::new().expect("a runtime");
     let [server, clusters @ ..] =
         [1, 1, 3].map(|count| servers.block_on(Cluster::start_for(count, DEFAULT_TTL)));

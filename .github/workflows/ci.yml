@@ -14,11 +14,11 @@ env:
   RUSTUP_TOOLCHAIN: 1.100.1 # warnings are errors, and each version of Rust adds some
 
 jobs:
-  # Formatting, lints, each feature alone, documentation, and all tests.
+  # Formatting, lints, documentation, and the tests of each commit.
   check:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
@@ -40,16 +40,20 @@ jobs:
           sudo env "HOME=$HOME" "PATH=$PATH" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" tests/run | tee "$RUNNER_TEMP/tests.log"
           if grep '^skipped' "$RUNNER_TEMP/tests.log"; then exit 1; fi
 
-  # Ends with histories from new seeds. The log says how to replay each finding.
+  # The parts of tests/parts.sh. The log of `new-seeds` says how to replay each finding.
   long-tests:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 60 # with the builds
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [installed, redis, valkey, redis-6.2, matrix, matrix-redis, matrix-valkey, in-memory, explorations, simulator, exhaustive, new-seeds, checks, macos, package]
     steps:
       - uses: actions/checkout@v6
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       - uses: mamba-org/setup-micromamba@v3
-      - run: tests/run --all
+      - run: tests/run --all ${{ matrix.part }}
 
   # The Compose section of deploy/redis-cluster/README.md, with the image that compose.yaml names.
   compose:

@@ -67,7 +67,7 @@ fn heavy_unchecked_token_is_found_and_fencing_passes() {
 }
 
 #[test]
-fn repeated_job_is_found_and_idempotent_job_passes() {
+fn heavy_repeated_job_is_found_and_idempotent_job_passes() {
     find_and_fix("one invoice each", |simulation, is_fixed| {
         let invoices = Rc::new(RefCell::new(Vec::new()));
         let sent = invoices.clone();

@@ -374,7 +374,7 @@ fn callers_that_give_up_keep_the_place_of_their_client() {
 /// Each worker has waited longer than any one caller of the service. And in order, each caller is first for less than two round trips.
 /// Guarantee: Order of waiters
 #[test]
-fn client_whose_callers_give_up_before_each_release_gets_its_share() {
+fn heavy_client_whose_callers_give_up_before_each_release_gets_its_share() {
     let cases = each_kind_with(&["timeout", "cancel"]).filter(|(kind, _)| *kind != Kind::Election);
     each(cases, async |(kind, end)| {
         let scene = Scene::new(kind).await;

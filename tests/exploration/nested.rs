@@ -56,7 +56,7 @@ fn service(simulation: &mut Simulation) {
 /// There are no pauses, because only fencing tokens protect a request in flight from them.
 /// Guarantee: Time to stop
 #[test]
-fn leader_with_a_job_and_a_mutex_has_no_overlap() {
+fn heavy_leader_with_a_job_and_a_mutex_has_no_overlap() {
     for nodes in [1, 3] {
         let kinds = FaultKind::WITHIN_PROMISE.into_iter().chain([FaultKind::Crash]);
         let exploration = Exploration::new(nodes).kinds(kinds).outages(Outages::Strict);

@@ -26,7 +26,7 @@ fn leader_that_writes_without_its_term_is_found() {
 }
 
 #[test]
-fn idle_leader_hides_no_bug_of_a_rare_lock() {
+fn heavy_idle_leader_hides_no_bug_of_a_rare_lock() {
     for bug in [Bug::UnfencedShortWork, Bug::BareGuard] {
         assert_often_found(1, 15, service(bug, &[OtherLock::IdleLeader]));
     }

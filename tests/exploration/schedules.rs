@@ -49,7 +49,7 @@ fn crash_during_each_run_skips_and_repeats_no_period() {
 }
 
 #[test]
-fn runs_do_not_overlap_under_faults_and_continue_after_them() {
+fn heavy_runs_do_not_overlap_under_faults_and_continue_after_them() {
     let coverage = Exploration::new(3).seeds(0..sized(8, 300)).run(|simulation| {
         let done = start_schedules(simulation);
         simulation.run_for(secs(300));

@@ -37,7 +37,7 @@ fn count_commands(permits: usize, job_ms: u64, is_semaphore: bool) -> u64 {
 
 /// Guarantee: Cheap waiting
 #[test]
-fn contended_job_costs_at_most_one_more_command_for_each_permit() {
+fn heavy_contended_job_costs_at_most_one_more_command_for_each_permit() {
     for (permits, job_ms) in [(16, 100), (64, 1_000)] {
         let [semaphore, mutexes] =
             [true, false].map(|is_semaphore| count_commands(permits, job_ms, is_semaphore));

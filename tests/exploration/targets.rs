@@ -246,6 +246,6 @@ fn helper_explores_intended_gaps() {
 }
 
 #[test]
-fn own_seeds_or_kinds_and_locks_after_heal_give_no_warning() {
+fn heavy_own_seeds_or_kinds_and_locks_after_heal_give_no_warning() {
     assert_eq!(stderr_of("helper_explores_intended_gaps"), "");
 }

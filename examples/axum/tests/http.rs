@@ -183,7 +183,7 @@ fn charge_that_loses_its_lock_fails() {
 
 /// The limit is 30 s, so this charge would finish within the margin.
 #[test]
-fn hung_charge_is_cancelled_a_margin_before_its_lock_ends() {
+fn extra_lengthy_hung_charge_is_cancelled_a_margin_before_its_lock_ends() {
     let service = Service::on_memory();
     let hung = service.charge("alice", "amount=5&takes_ms=30700");
     hung.0.set_read_timeout(Some(Duration::from_secs(30) + PATIENCE)).expect("a timeout above zero");

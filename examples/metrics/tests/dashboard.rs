@@ -28,7 +28,7 @@ scrape_configs: [{job_name: example, static_configs: [{targets: ['EXAMPLE']}]}]
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs prometheus"]
-async fn dashboard_and_alerts_show_a_bad_day() {
+async fn extra_lengthy_dashboard_and_alerts_show_a_bad_day() {
     let mut servers = Servers::start_on_disk(3);
     let directory = Directory::new();
     let nodes = servers.nodes_with("?appendfsync_always=true");

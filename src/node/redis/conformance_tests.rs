@@ -48,7 +48,7 @@ use tokio::sync::{oneshot, watch};
 /// The server's clock only moves when the test moves it, so every answer can be compared.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
-fn server_with_a_set_clock_answers_like_the_store() {
+fn lengthy_server_with_a_set_clock_answers_like_the_store() {
     let clock = Clock::stopped().expect("a clock");
     let runtime = runtime();
     let server = runtime.block_on(Server::start_with_clock(&clock));

@@ -35,7 +35,7 @@ enum Trouble {
 
 /// Guarantee: Order of waiters
 #[test]
-fn callers_that_give_up_delay_no_other_caller() {
+fn heavy_callers_that_give_up_delay_no_other_caller() {
     explore(Trouble::GivingUp);
 }
 

@@ -59,7 +59,7 @@ fn heavy_restarts_of_all_nodes_give_one_holder() {
 /// Random faults rarely combine like this. One node lacks the keys, and another one loses them.
 /// Guarantee: Time to stop
 #[test]
-fn restart_in_a_bare_quorum_leaves_time_to_stop() {
+fn heavy_restart_in_a_bare_quorum_leaves_time_to_stop() {
     play(3, |simulation| {
         simulation.run_for(secs(3));
         PROCESSES.iter().for_each(|process| simulation.partition(process, [2], Partition::CommandsLost));
@@ -74,7 +74,7 @@ fn restart_in_a_bare_quorum_leaves_time_to_stop() {
 /// Guarantee: Time to stop
 /// Guarantee: Restart protection
 #[test]
-fn restart_of_the_only_node_leaves_time_to_stop() {
+fn heavy_restart_of_the_only_node_leaves_time_to_stop() {
     play(1, |simulation| {
         simulation.run_for(secs(25));
         simulation.nodes().stop(0);

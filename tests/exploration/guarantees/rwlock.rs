@@ -130,7 +130,7 @@ async fn random_call(process: &Process, redlock: &Redlock, holds: &Holds) {
 /// Each caller locks again without a pause, and the holds of readers overlap. A call may wait for a few rounds of all others.
 /// Guarantee: No starvation of either side
 #[test]
-fn busy_readers_and_writers_all_get_their_turns() {
+fn heavy_busy_readers_and_writers_all_get_their_turns() {
     const MAX_WAIT: Duration = secs(2);
     // The callers of each process.
     let mixes: [&[&str]; 9] = [

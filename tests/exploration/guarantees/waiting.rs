@@ -202,7 +202,7 @@ fn release_passes_the_lock_to_the_longest_waiter_at_once() {
 /// Guarantee: Order of waiters
 /// Guarantee: Limited number
 #[test]
-fn busy_client_lets_a_waiter_in_and_keeps_its_own_order() {
+fn heavy_busy_client_lets_a_waiter_in_and_keeps_its_own_order() {
     each_history(|history| {
         let length = [1, 10, 150][history.seed as usize % 3];
         history.start_holder(900..901);
@@ -256,7 +256,7 @@ fn client_with_several_waiters_gets_only_one_permit_before_the_next_client() {
 /// Guarantee: Dead holder
 /// Guarantee: New leader
 #[test]
-fn waiter_is_quiet_until_the_lock_of_a_dead_holder_expires() {
+fn heavy_waiter_is_quiet_until_the_lock_of_a_dead_holder_expires() {
     each_history(|history| {
         // Without a key on the last node, each attempt of a waiter gets one vote.
         let free_node = (history.nodes > 2 && history.fault == Fault::None).then_some(history.nodes - 1);

@@ -16,7 +16,7 @@ fn helper_replays_a_service() {
 }
 
 #[test]
-fn recorded_strings_give_the_same_faults() {
+fn heavy_recorded_strings_give_the_same_faults() {
     let files = [include_str!("at_times.txt"), include_str!("at_targets.txt")];
     for paragraph in files.iter().flat_map(|file| file.split("\n\n")) {
         let (value, expected) = paragraph.split_once('\n').expect("a string and its faults");

@@ -36,7 +36,7 @@ fn threads_without_tokio_lock_one_at_a_time() {
 }
 
 #[tokio::test]
-async fn sleeping_thread_keeps_its_lock_and_a_drop_frees_it_at_once() {
+async fn extra_lengthy_sleeping_thread_keeps_its_lock_and_a_drop_frees_it_at_once() {
     let cluster = Cluster::start(1).await;
     let builder = cluster.builder();
     let program = move || {

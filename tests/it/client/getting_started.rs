@@ -200,7 +200,7 @@ async fn login_errors_say_what_to_do() {
 
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn each_first_try_works_on_new_servers() -> Result<(), Box<dyn Error>> {
+async fn lengthy_each_first_try_works_on_new_servers() -> Result<(), Box<dyn Error>> {
     for nodes in [1, 3] {
         let servers = join_all((0..nodes).map(|_| Server::start_new(&[]))).await;
         let builder = over(servers.iter().map(Server::address));

@@ -51,7 +51,7 @@ impl Subscriber for BrokenSubscriber {
 }
 
 #[test]
-fn panic_of_the_log_subscriber_ends_no_task() {
+fn lengthy_panic_of_the_log_subscriber_ends_no_task() {
     run_in_own_process(module_path!(), "helper_has_a_broken_subscriber");
 }
 
@@ -64,7 +64,7 @@ async fn helper_has_a_broken_subscriber() {
 
 #[cfg(feature = "metrics")]
 #[tokio::test]
-async fn panic_of_the_metrics_recorder_ends_no_task() {
+async fn extra_lengthy_panic_of_the_metrics_recorder_ends_no_task() {
     use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 
     struct BrokenRecorder;

@@ -108,13 +108,13 @@ fn guard_dropped_after_its_runtime_is_released_over_tcp() {
 }
 
 #[test]
-fn guard_dropped_after_its_runtime_is_released_over_a_unix_socket() {
+fn extra_lengthy_guard_dropped_after_its_runtime_is_released_over_a_unix_socket() {
     assert_each_exit_releases(unix_socket());
 }
 
 #[cfg(feature = "tls")]
 #[test]
-fn guard_dropped_after_its_runtime_is_released_over_tls() {
+fn extra_lengthy_guard_dropped_after_its_runtime_is_released_over_tls() {
     assert_each_exit_releases(crate::servers::tls::server_and_builder());
 }
 
@@ -297,7 +297,7 @@ fn guard_dropped_with_its_runtime_is_released() {
 
 /// The server is still reading the releases when the connection is closed.
 #[test]
-fn many_guards_dropped_with_their_runtime_are_released() {
+fn extra_lengthy_many_guards_dropped_with_their_runtime_are_released() {
     let servers = tokio::runtime::Runtime::new().expect("a runtime");
     let cluster = servers.block_on(Cluster::start(1));
     for mut runtime in [Builder::new_current_thread(), Builder::new_multi_thread()] {

@@ -52,7 +52,7 @@ async fn status_and_waiter_name_servers_that_cannot_elect() {
 }
 
 #[tokio::test]
-async fn command_that_cannot_connect_says_so_before_it_gives_up() {
+async fn extra_lengthy_command_that_cannot_connect_says_so_before_it_gives_up() {
     let mut cluster = Cluster::start(1).await;
     cluster.servers[0].pause();
     let said = first_message(&cluster, "").await;
@@ -78,7 +78,7 @@ async fn succeeds(mut command: tokio::process::Command) -> String {
 }
 
 #[tokio::test]
-async fn standby_with_new_settings_says_why_and_runs_after_reconfigure() {
+async fn extra_lengthy_standby_with_new_settings_says_why_and_runs_after_reconfigure() {
     let cluster = Cluster::start(1).await;
     succeeds(with_max_ttl(&cluster, "8s", "bootstrap --yes")).await;
     let mut standby = with_max_ttl(&cluster, "9s", "run a --fenced -- true");
@@ -96,7 +96,7 @@ async fn standby_with_new_settings_says_why_and_runs_after_reconfigure() {
 
 /// The advice of docs/servers.md#restarting-a-server, with a shorter `max_ttl`.
 #[tokio::test]
-async fn probe_between_restarts_readmits_the_server() {
+async fn extra_lengthy_probe_between_restarts_readmits_the_server() {
     let mut cluster = Cluster::start(3).await;
     succeeds(with_max_ttl(&cluster, "8s", "bootstrap --yes")).await;
     cluster.servers[0].restart_empty().await;

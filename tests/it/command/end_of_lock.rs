@@ -29,7 +29,7 @@ enum Fault {
 
 /// The full version has 250 runs.
 #[tokio::test]
-async fn no_process_of_the_program_outlives_the_lock() {
+async fn lengthy_no_process_of_the_program_outlives_the_lock() {
     const FAULTS: [Fault; 5] = [
         Fault::CommandKilled,
         Fault::CommandStopped,

@@ -45,7 +45,7 @@ async fn short_call_does_not_wait_for_a_hung_sentinel() {
 }
 
 #[tokio::test]
-async fn verbose_run_explains_the_wait_for_a_restarted_master() {
+async fn extra_lengthy_verbose_run_explains_the_wait_for_a_restarted_master() {
     let mut watched = with_a_hung_sentinel().await;
     until("an explained wait", async || {
         watched.master.restart_empty().await;

@@ -129,7 +129,7 @@ async fn closed_proxy() -> Proxy {
 }
 
 #[tokio::test]
-async fn each_kind_of_lock_waits_for_a_late_server() {
+async fn extra_lengthy_each_kind_of_lock_waits_for_a_late_server() {
     let mut server = dead_server().await;
     let kinds = ["a", "b --fenced", "c --at-most 2", "d --read", "e --write"];
     let mut commands = kinds.map(|kind| start(&server.address(), &format!("run {kind} --wait 1h")));
@@ -141,7 +141,7 @@ async fn each_kind_of_lock_waits_for_a_late_server() {
 }
 
 #[tokio::test]
-async fn command_without_servers_gives_up_when_its_time_is_over() {
+async fn extra_lengthy_command_without_servers_gives_up_when_its_time_is_over() {
     let (dead, mut hung, clock) = (dead_server().await, Server::start().await, clock());
     hung.pause();
     let lines = ["run a --wait 20s", "once a --every 40s --wait", "once a --slot 1 --remember 40s --wait -v"];
@@ -158,7 +158,7 @@ async fn command_without_servers_gives_up_when_its_time_is_over() {
 /// The job cannot look for its record without the lock. If it kept waiting, it would run when the record of
 /// another machine has expired.
 #[tokio::test]
-async fn job_gives_up_on_a_late_server_that_refuses_writes() {
+async fn extra_lengthy_job_gives_up_on_a_late_server_that_refuses_writes() {
     join_all([("--min-replicas-to-write", "NOREPLICAS"), ("--maxmemory", "OOM")].map(
         async |(setting, cause)| {
             let mut server = dead_server().await;
@@ -199,7 +199,7 @@ async fn command_without_wait_or_login_gives_up_after_its_connects() {
 }
 
 #[tokio::test]
-async fn if_unreachable_run_starts_the_program_after_the_connects() {
+async fn extra_lengthy_if_unreachable_run_starts_the_program_after_the_connects() {
     let server = dead_server().await;
     let lines = ["run a --wait 1h --if-unreachable run", "once a --slot 1 --wait --if-unreachable run"];
     for ended in join_all(lines.map(|line| start(&server.address(), line).end())).await {
@@ -253,7 +253,7 @@ async fn job_that_connects_late_keeps_its_period() {
 
 /// Each of the first connects logs in, up to 40 times. In the job's 30 s, a longer loop would do so 120 times.
 #[tokio::test]
-async fn waiting_job_keeps_its_connection_to_a_healthy_server() {
+async fn extra_lengthy_waiting_job_keeps_its_connection_to_a_healthy_server() {
     let mut cluster = Cluster::start(3).await;
     cluster.servers[1].kill();
     cluster.servers[2].kill();
@@ -265,7 +265,7 @@ async fn waiting_job_keeps_its_connection_to_a_healthy_server() {
 }
 
 #[tokio::test]
-async fn job_that_waits_for_another_machine_outlasts_its_time() {
+async fn extra_lengthy_job_that_waits_for_another_machine_outlasts_its_time() {
     let (cluster, proxy, dead) = (Cluster::start(1).await, closed_proxy().await, dead_server().await);
     let guard = reserved_mutex(&cluster.redlock().await, "once:a:1").await.expect("free");
     let mut job = start(&proxy.address(), JOB);
@@ -280,7 +280,7 @@ async fn job_that_waits_for_another_machine_outlasts_its_time() {
 }
 
 #[tokio::test]
-async fn running_program_outlasts_the_time_even_without_a_quorum() {
+async fn extra_lengthy_running_program_outlasts_the_time_even_without_a_quorum() {
     let (server, proxy, dead) = (Server::start().await, closed_proxy().await, dead_server().await);
     // The lock survives the second outage.
     let mut job = command(&proxy.address(), &format!("{JOB} -v -- cat"));
@@ -331,7 +331,7 @@ impl RecordedAtItsLimit {
 }
 
 #[tokio::test]
-async fn job_that_is_recorded_at_its_limit_runs_and_renews_its_lock() {
+async fn extra_lengthy_job_that_is_recorded_at_its_limit_runs_and_renews_its_lock() {
     join_all(["-v", "--no-overlap"].map(async |options| {
         let late = RecordedAtItsLimit::start(options).await;
         let expiry = async || late.server.type_in::<i64>(RecordedAtItsLimit::EXPIRY).await;
@@ -343,7 +343,7 @@ async fn job_that_is_recorded_at_its_limit_runs_and_renews_its_lock() {
 }
 
 #[tokio::test]
-async fn job_that_is_recorded_at_its_limit_gets_signals() {
+async fn extra_lengthy_job_that_is_recorded_at_its_limit_gets_signals() {
     let mut late = RecordedAtItsLimit::start("-v").await;
     let id = late.job.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
     kill_process(id, Signal::TERM).expect("it runs");
@@ -353,7 +353,7 @@ async fn job_that_is_recorded_at_its_limit_gets_signals() {
 }
 
 #[tokio::test]
-async fn job_that_is_recorded_at_its_limit_is_stopped_by_a_loss() {
+async fn lengthy_job_that_is_recorded_at_its_limit_is_stopped_by_a_loss() {
     let mut late = RecordedAtItsLimit::start("-v").await;
     late.server.delete("redlock:once:a:1").await;
     late.job.says("was lost, so the program was stopped").await;
@@ -364,7 +364,7 @@ async fn job_that_is_recorded_at_its_limit_is_stopped_by_a_loss() {
 
 /// Its time of 15 s is only for an outage at the start.
 #[tokio::test]
-async fn job_that_has_connected_outlasts_a_later_outage() {
+async fn extra_lengthy_job_that_has_connected_outlasts_a_later_outage() {
     let (cluster, dead) = (Cluster::start(1).await, dead_server().await);
     let proxy = Proxy::before(cluster.servers[0].port()).await;
     let guard = reserved_mutex(&cluster.redlock().await, "once:a:1").await.expect("free");
@@ -379,7 +379,7 @@ async fn job_that_has_connected_outlasts_a_later_outage() {
 
 /// One Sentinel, because an election among several can end in a tie, which costs minutes.
 #[tokio::test]
-async fn recipe_of_a_backup_outlasts_an_earlier_crash_of_the_master() {
+async fn extra_lengthy_recipe_of_a_backup_outlasts_an_earlier_crash_of_the_master() {
     let (mut watched, folder) = (Watched::start(1, secs(20)).await, Directory::new());
     for (program, work) in [("dump", "echo rows"), ("upload", "gzip -dc $1")] {
         let path = folder.path().join(program);

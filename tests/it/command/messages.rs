@@ -19,7 +19,7 @@ const OUT_OF_MEMORY: &str = "CONFIG SET min-replicas-to-write 0 maxmemory 1";
 const HEALTHY: &str = "CONFIG SET min-replicas-to-write 0 maxmemory 0";
 
 #[tokio::test]
-async fn standby_names_alternating_reasons_once_in_each_outage() {
+async fn extra_lengthy_standby_names_alternating_reasons_once_in_each_outage() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     server.type_in::<()>("SET redlock:a holder").await;

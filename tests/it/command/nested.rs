@@ -84,7 +84,7 @@ async fn inner_program_has_ended_when_the_outer_command_exits() {
 
 /// The watchdog of the outer command ends the inner one.
 #[tokio::test]
-async fn inner_program_ends_before_the_lock_of_a_dead_command() {
+async fn lengthy_inner_program_ends_before_the_lock_of_a_dead_command() {
     join_all([Signal::KILL, Signal::STOP].map(async |signal| {
         let cluster = Cluster::start(1).await;
         let (mut command, group) =

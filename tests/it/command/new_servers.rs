@@ -23,7 +23,7 @@ async fn typed(server: &Server, arguments: &str, on_terminal: bool) -> (Option<i
 }
 
 #[tokio::test]
-async fn wait_for_a_new_server_is_explained_only_to_a_person() {
+async fn extra_lengthy_wait_for_a_new_server_is_explained_only_to_a_person() {
     let server = Server::start_new(&[]).await;
     let silent = [
         "run a -- echo ran",

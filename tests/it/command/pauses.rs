@@ -40,7 +40,7 @@ async fn resume(cluster: &Cluster, holder: &mut Holder) -> (Option<i32>, bool) {
 }
 
 #[tokio::test]
-async fn job_that_the_watchdog_stops_is_not_recorded() {
+async fn lengthy_job_that_the_watchdog_stops_is_not_recorded() {
     let ends = join_all([true, false].map(async |after_renewal| {
         let cluster = Cluster::start(1).await;
         let mut holder = paused_job(&cluster, JOB, after_renewal).await;
@@ -53,7 +53,7 @@ async fn job_that_the_watchdog_stops_is_not_recorded() {
 }
 
 #[tokio::test]
-async fn job_that_ends_before_the_watchdog_acts_is_recorded() {
+async fn extra_lengthy_job_that_ends_before_the_watchdog_acts_is_recorded() {
     let ends = join_all([true, false].map(async |after_renewal| {
         let cluster = Cluster::start(1).await;
         let mut holder = paused_job(&cluster, ": >worker; read _", after_renewal).await;
@@ -70,7 +70,7 @@ async fn job_that_ends_before_the_watchdog_acts_is_recorded() {
 }
 
 #[tokio::test]
-async fn job_whose_last_step_the_watchdog_stops_is_not_recorded() {
+async fn lengthy_job_whose_last_step_the_watchdog_stops_is_not_recorded() {
     let cluster = Cluster::start(1).await;
     let mut holder = paused_job(&cluster, JOB, false).await;
     holder.send_line();

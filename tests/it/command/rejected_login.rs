@@ -70,7 +70,7 @@ async fn rejections_count_only_if_they_leave_no_majority() {
 }
 
 #[tokio::test]
-async fn login_that_ends_during_the_wait_starts_no_program() {
+async fn extra_lengthy_login_that_ends_during_the_wait_starts_no_program() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     server.type_in::<()>("ACL SETUSER old on >secret ~* &* +@all").await;
@@ -165,7 +165,7 @@ async fn denied_slots_or_key_of_the_votes_starts_no_program() {
 }
 
 #[tokio::test]
-async fn denied_copies_of_the_votes_count_while_their_key_is_down() {
+async fn extra_lengthy_denied_copies_of_the_votes_count_while_their_key_is_down() {
     let mut cluster = RedisCluster::start(3, Duration::from_secs(300)).await;
     let address = cluster.address().replace("://", "://locks:secret@") + "?votes=3";
     assert_eq!(outcome(command(&address, "run a")).await, Outcome::Locked);

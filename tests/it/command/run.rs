@@ -156,7 +156,7 @@ async fn program_is_stopped_although_nobody_reads_the_messages() {
 
 /// With these settings, the lock would be lost, or the program stopped, before the first renewal.
 #[tokio::test]
-async fn rare_renewal_of_a_service_does_not_stop_the_program() {
+async fn extra_lengthy_rare_renewal_of_a_service_does_not_stop_the_program() {
     let cases = [
         ("run a", "never"),
         ("run a", "15s"),

@@ -90,7 +90,7 @@ async fn command_killed_after_term_leaves_one_term_for_each_group() {
 }
 
 #[tokio::test]
-async fn loss_and_max_time_after_term_reach_shielded_tasks() {
+async fn lengthy_loss_and_max_time_after_term_reach_shielded_tasks() {
     let check = async |options, permission| {
         let cluster = Cluster::start(1).await;
         let pool = signalled_pool(&cluster, options, Signal::TERM).await;

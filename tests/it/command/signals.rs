@@ -202,7 +202,7 @@ async fn program_that_ignores_term_is_killed_after_the_grace_period() {
 }
 
 #[tokio::test]
-async fn job_without_a_lock_says_why_it_exits_with_124() {
+async fn extra_lengthy_job_without_a_lock_says_why_it_exits_with_124() {
     let mut cluster = Cluster::start(1).await;
     cluster.servers[0].kill();
     let command = start_job(&cluster, &["a", "--slot", "1", "--if-unreachable", "run"], "0").await;

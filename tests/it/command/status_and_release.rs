@@ -87,7 +87,7 @@ async fn release_deletes_a_lock_and_status_shows_its_holder() {
 }
 
 #[tokio::test]
-async fn lock_is_shown_and_released_without_info() {
+async fn extra_lengthy_lock_is_shown_and_released_without_info() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     let client = cluster.builder().holder("worker-1").connect().await.expect("a node");

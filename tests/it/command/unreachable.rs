@@ -49,7 +49,7 @@ async fn outage_behind_a_valid_holder_is_a_conflict() {
 }
 
 #[tokio::test]
-async fn outage_that_outlasts_the_holder_runs_the_program() {
+async fn extra_lengthy_outage_that_outlasts_the_holder_runs_the_program() {
     let end = outage_behind(|client| client.mutex("a").into(), Duration::from_secs(2), "").await;
     assert_eq!(end, (Some(0), "ran\n".to_owned()));
 }
@@ -99,7 +99,7 @@ async fn job_with_an_unreadable_record_runs_only_without_a_holder() {
 }
 
 #[tokio::test]
-async fn unwritable_record_after_a_wait_for_a_holder_is_a_conflict() {
+async fn extra_lengthy_unwritable_record_after_a_wait_for_a_holder_is_a_conflict() {
     let cluster = Cluster::start(1).await;
     let _service = with_temporary_refusals(&cluster).await;
     let guard = reserved_mutex(&cluster.redlock().await, "once:a").await.expect("free");
@@ -137,7 +137,7 @@ async fn program_runs_without_reachable_servers_only_on_request() {
 
 /// For example, the package of the server is updated at the moment in which the schedule starts the program.
 #[tokio::test]
-async fn program_waits_for_a_server_that_restarts() {
+async fn lengthy_program_waits_for_a_server_that_restarts() {
     let mut cluster = Cluster::start(1).await;
     cluster.servers[0].kill();
     let mut command = redlock(&cluster);

@@ -16,9 +16,13 @@ use tokio::time::{Instant, sleep};
 
 use super::{acquired, connected, ms, proxies_before, secs, tried};
 
-/// Turns each `async fn name(backend: Backend)` into the tests `name::memory` and `name::redis`.
+/// Turns each `async fn name(backend: Backend)` into the tests `name::memory` and `name::redis`. A label such as
+/// `extra_lengthy_redis:` before the names gives the second test another name.
 macro_rules! on_both {
-    ($($scenario:ident),+ $(,)?) => {$(
+    ($($scenario:ident),+ $(,)?) => {
+        on_both!(redis: $($scenario),+);
+    };
+    ($redis:ident: $($scenario:ident),+ $(,)?) => {$(
         mod $scenario {
             use crate::common::backend::Backend;
 
@@ -28,7 +32,7 @@ macro_rules! on_both {
             }
 
             #[tokio::test]
-            async fn redis() {
+            async fn $redis() {
                 super::$scenario(Backend::Redis).await;
             }
         }

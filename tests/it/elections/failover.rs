@@ -230,7 +230,7 @@ impl Leading {
 
 /// Guarantee: New leader
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_leader_is_replaced_only_after_its_lease() {
+async fn extra_lengthy_killed_leader_is_replaced_only_after_its_lease() {
     const LANES: usize = 5;
     const KILLS: usize = 3;
     const RIVALS: usize = 8;
@@ -278,7 +278,7 @@ async fn free_from(cluster: &Cluster, key: &str) -> Moment {
 
 /// Guarantee: Time to stop
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paused_leader_knows_its_loss_at_once_and_campaigns_again() {
+async fn lengthy_paused_leader_knows_its_loss_at_once_and_campaigns_again() {
     let (cluster, redlock) = started(3).await;
     let mut process = Leading::start(&cluster, "job");
     let first = process.leads().await;
@@ -301,7 +301,7 @@ async fn paused_leader_knows_its_loss_at_once_and_campaigns_again() {
 // ── networks and nodes ──────────────────────────────────────────────────────────────────────────────────────────────
 
 #[tokio::test]
-async fn isolated_leader_steps_down_before_the_next_is_elected() {
+async fn lengthy_isolated_leader_steps_down_before_the_next_is_elected() {
     let cluster = Cluster::start(3).await;
     let proxies = proxies_before(&cluster).await;
     // All clients use the addresses of the proxies, because clients must agree on the addresses of the nodes.
@@ -338,7 +338,7 @@ async fn isolated_leader_steps_down_before_the_next_is_elected() {
 
 /// Guarantee: New leader
 #[tokio::test]
-async fn leader_survives_a_failed_minority_but_not_a_majority() {
+async fn extra_lengthy_leader_survives_a_failed_minority_but_not_a_majority() {
     let mut cluster = Cluster::start_for(5, LEASE).await;
     let redlock = connected(unprotected(cluster.builder())).await;
     let other = connected(cluster.builder()).await;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::common::backend::{Backend, on_both};
 use crate::common::{connected, ms, secs};
 
-on_both!(run_in_three_processes_has_one_leader_at_a_time);
+on_both!(extra_lengthy_redis: run_in_three_processes_has_one_leader_at_a_time);
 
 pub(super) const LEASE: Duration = secs(10);
 

@@ -84,7 +84,7 @@ async fn assert_waits(redlock: &Redlock, setting: &str) {
 ///
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn server_that_cuts_its_file_gives_no_second_holder() {
+async fn lengthy_server_that_cuts_its_file_gives_no_second_holder() {
     let mut server = server_with_a_torn_file().await;
     let (_client, holder) = paused_holder(&server).await;
     server.restart_with_its_data(&[]).await;
@@ -116,7 +116,7 @@ async fn server_that_may_cut_a_corrupt_tail_waits() {
 
 /// Without the rewrite, the server would not start. Without the wait, it would vote while the dropped lock is valid.
 #[tokio::test]
-async fn steps_for_a_running_server_give_no_second_holder() {
+async fn extra_lengthy_steps_for_a_running_server_give_no_second_holder() {
     let (mut server, (_client, holder)) = crash_that_loses_a_lock().await;
     server.restart_with_its_data(&[]).await;
     server.set("later", "1").await;
@@ -136,7 +136,7 @@ async fn steps_for_a_running_server_give_no_second_holder() {
 
 /// The rival cannot see that the next start cuts the file, so only the wait protects the holder.
 #[tokio::test]
-async fn steps_for_a_stopped_server_give_no_second_holder() {
+async fn extra_lengthy_steps_for_a_stopped_server_give_no_second_holder() {
     let (mut server, (_client, holder)) = crash_that_loses_a_lock().await;
     server.fail_to_restart(&NEVER_CUTS).await;
 
@@ -155,7 +155,7 @@ async fn steps_for_a_stopped_server_give_no_second_holder() {
 /// In a replay, the next transaction is nested in the open one. Redis counts that as an error, but Valkey 9.1
 /// does not.
 #[tokio::test]
-async fn torn_file_is_named_until_its_rewrite() {
+async fn extra_lengthy_torn_file_is_named_until_its_rewrite() {
     let mut server = server_with_a_torn_file().await;
     let builder = checking(server.address());
     write_transaction(&server).await;

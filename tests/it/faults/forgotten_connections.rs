@@ -57,7 +57,7 @@ async fn job_on_forgotten_connections_runs() {
 
 /// With this `connect_timeout`, a try that waited for the reconnect of the hung server would not end promptly.
 #[tokio::test]
-async fn try_beside_a_hung_server_waits_only_for_the_others() {
+async fn extra_lengthy_try_beside_a_hung_server_waits_only_for_the_others() {
     for (forgotten, is_disconnected) in [(0, false), (1, false), (2, false), (1, true), (2, true)] {
         let cluster = Cluster::start(3).await;
         let proxies = proxies_before(&cluster).await;

@@ -20,8 +20,8 @@ const NODES_OF_THE_HOLDER: &str = "REDLOCK_TEST_NODES";
 /// A child process holds the lock. It is paused until another client has the lock, and then continues.
 /// Guarantee: Reported loss
 #[test]
-fn paused_process_knows_its_loss_before_any_request() {
-    let name = "paused_process_knows_its_loss_before_any_request";
+fn lengthy_paused_process_knows_its_loss_before_any_request() {
+    let name = "lengthy_paused_process_knows_its_loss_before_any_request";
     beside_a_process_that_holds(name, async |cluster, redlock, holder, told| {
         holder.stop();
         let stopped = Moment::now();

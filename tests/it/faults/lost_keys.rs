@@ -74,7 +74,7 @@ async fn renewal_without_tracking_finds_a_deleted_lock() {
 }
 
 #[tokio::test]
-async fn released_key_restored_from_a_log_expires_with_its_ttl() {
+async fn extra_lengthy_released_key_restored_from_a_log_expires_with_its_ttl() {
     const LONGER: Duration = Duration::from_secs(10);
     let mut cluster = Cluster::start_with(3, &LOGGED).await;
     let (ours, theirs) =

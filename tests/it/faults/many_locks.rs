@@ -58,7 +58,7 @@ fn assert_all_held(guards: &[Guard], when: &str) {
 /// As docs/operations.md recommends, the next node restarts only after the previous one can vote again.
 /// Guarantee: Automatic renewal
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_restart_loses_none_of_a_thousand_locks() {
+async fn extra_lengthy_rolling_restart_loses_none_of_a_thousand_locks() {
     let mut cluster = Cluster::start(3).await;
     let (ours, theirs) = (client(&cluster).await, client(&cluster).await);
     all_vote(&ours).await;
@@ -95,7 +95,7 @@ async fn rolling_restart_loses_none_of_a_thousand_locks() {
 
 /// With an hour as the ttl, only the reconnect causes commands.
 #[tokio::test]
-async fn reconnect_checks_all_locks_in_batches() {
+async fn extra_lengthy_reconnect_checks_all_locks_in_batches() {
     let mut cluster = Cluster::start(3).await;
     let (redlock, mut guards) = (connected(cluster.builder().ttl(HOUR).max_ttl(HOUR)).await, Vec::new());
     for number in 0..LOCKS {
@@ -117,7 +117,7 @@ async fn reconnect_checks_all_locks_in_batches() {
 
 /// Guarantee: Reported loss
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopped_majority_reports_a_thousand_lost_locks() {
+async fn extra_lengthy_stopped_majority_reports_a_thousand_lost_locks() {
     let mut cluster = Cluster::start(3).await;
     let (ours, theirs) = (client(&cluster).await, client(&cluster).await);
     all_vote(&ours).await;

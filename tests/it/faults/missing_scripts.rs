@@ -67,7 +67,7 @@ const POINTS: [Before; 14] = [
 ];
 
 #[tokio::test]
-async fn server_can_lose_its_scripts_at_any_point() {
+async fn lengthy_server_can_lose_its_scripts_at_any_point() {
     let cluster = Cluster::start(NODES).await;
     for point in POINTS {
         let expected = outcome_of(&cluster, point, NOWHERE).await;

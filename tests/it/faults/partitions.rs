@@ -22,7 +22,8 @@ use crate::common::{
     until_all_grant, until_key_on_nodes,
 };
 
-on_both!(isolated_client_loses_the_lock_and_another_acquires_it, grant_with_a_lost_reply_is_rolled_back);
+on_both!(extra_lengthy_redis: isolated_client_loses_the_lock_and_another_acquires_it);
+on_both!(grant_with_a_lost_reply_is_rolled_back);
 
 const KEY: &str = "redlock:job";
 
@@ -83,7 +84,7 @@ async fn isolated_client_loses_the_lock_and_another_acquires_it(backend: Backend
 }
 
 #[tokio::test]
-async fn release_that_reaches_no_node_is_not_confirmed() {
+async fn extra_lengthy_release_that_reaches_no_node_is_not_confirmed() {
     let cluster = Cluster::start(3).await;
     let (proxies, ours, theirs) = two_over(&cluster).await;
     let guard = acquired(ours.mutex("job").ttl(SHORT_TTL * 2)).await;
@@ -215,7 +216,7 @@ async fn slow_and_broken_connections_leave_no_keys() {
 /// Each node has its own host, so packets are really lost.
 #[tokio::test]
 #[ignore = "needs network namespaces"]
-async fn unplugged_hosts_are_missing_votes_and_end_the_lock() {
+async fn extra_lengthy_unplugged_hosts_are_missing_votes_and_end_the_lock() {
     let hosts: Vec<_> = (0..3).map(|_| Host::new().expect("a network namespace")).collect();
     let cluster = Cluster { servers: join_all(hosts.iter().map(Server::start_on)).await };
     let redlock = cluster.redlock().await;

@@ -93,7 +93,7 @@ async fn assert_one_holder(former_nodes: &str, nodes: &str, fault: impl Future<O
 /// Guarantee: Restart protection
 #[tokio::test]
 #[ignore = "needs network namespaces"]
-async fn empty_restart_beside_idle_holders_gives_one_holder() {
+async fn lengthy_empty_restart_beside_idle_holders_gives_one_holder() {
     for count in [1, 3] {
         let hosts: Vec<_> = (0..count).map(|_| host()).collect();
         let mut cluster = Cluster { servers: join_all(hosts.iter().map(Server::start_on)).await };
@@ -136,7 +136,7 @@ async fn assert_tries_work_after_connect(builder: RedlockBuilder) {
 
 #[tokio::test]
 #[ignore = "needs network namespaces"]
-async fn connect_waits_for_servers_that_start_one_after_the_other() {
+async fn extra_lengthy_connect_waits_for_servers_that_start_one_after_the_other() {
     let hosts = [host(), host(), host()];
     let servers = join_all(hosts.iter().zip([0, 2, 4]).map(async |(host, delay)| {
         sleep(secs(delay)).await;
@@ -148,7 +148,7 @@ async fn connect_waits_for_servers_that_start_one_after_the_other() {
 
 #[tokio::test]
 #[ignore = "needs network namespaces"]
-async fn connect_waits_for_the_remote_master_of_a_local_sentinel() {
+async fn extra_lengthy_connect_waits_for_the_remote_master_of_a_local_sentinel() {
     let host = host();
     let mut master = Server::start_on(&host).await;
     let sentinel = Sentinel::start(&master, 1, PROMPT, |_, _| Vec::new()).await;
@@ -160,7 +160,7 @@ async fn connect_waits_for_the_remote_master_of_a_local_sentinel() {
 
 #[tokio::test]
 #[ignore = "needs network namespaces"]
-async fn connect_timeout_does_not_limit_the_wait() {
+async fn extra_lengthy_connect_timeout_does_not_limit_the_wait() {
     let host = host();
     let server = new_server_on(&host).await;
     let builder = by_default(&server.address()).connect_timeout(secs(3));

@@ -22,10 +22,10 @@ use crate::common::{
     acquired, all_vote, connected, in_the_end, ms, proxies_before, released, secs, works_again,
 };
 
-on_both!(
-    lock_survives_changing_failures_of_a_minority,
+on_both!(extra_lengthy_redis:
     call_without_a_majority_fails_with_reasons_and_leaves_no_keys,
-    lock_lost_during_a_long_stall_stays_lost
+    lock_lost_during_a_long_stall_stays_lost,
+    lock_survives_changing_failures_of_a_minority,
 );
 
 // ── a minority ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -190,7 +190,7 @@ async fn lock_lost_during_a_long_stall_stays_lost(backend: Backend) {
 
 /// Guarantee: Failed nodes
 #[tokio::test]
-async fn killed_majority_ends_the_lock_and_grants_again_later() {
+async fn lengthy_killed_majority_ends_the_lock_and_grants_again_later() {
     let mut cluster = Cluster::start(3).await;
     let (ours, theirs) = join(
         connected(protected(cluster.builder(), SHORT_TTL)),

@@ -146,7 +146,7 @@ async fn eviction_that_is_turned_on_later_is_noticed() {
 }
 
 #[tokio::test]
-async fn idle_client_replaces_the_witness_so_that_its_next_try_works() {
+async fn extra_lengthy_idle_client_replaces_the_witness_so_that_its_next_try_works() {
     let server = Server::start_for(SHORT_TTL).await;
     let redlock = voting_client(builder(server.address())).await;
     server.type_in::<()>("FLUSHDB").await;
@@ -258,7 +258,7 @@ async fn deleted_marker_waits_in_full_beside_an_old_witness() {
 }
 
 #[tokio::test]
-async fn mutex_and_then_election_wait_once_on_a_new_server() {
+async fn extra_lengthy_mutex_and_then_election_wait_once_on_a_new_server() {
     let server = Server::start_new(&[]).await;
     let redlock = connected(builder(server.address())).await;
     drop(redlock.mutex("migration").try_acquire().await.expect("connect has waited"));
@@ -271,7 +271,7 @@ async fn mutex_and_then_election_wait_once_on_a_new_server() {
 
 /// As after `redlock status`, which has waited, but writes no witness.
 #[tokio::test]
-async fn connect_does_not_wait_for_fenced_locks_if_plain_ones_are_ready_much_earlier() {
+async fn extra_lengthy_connect_does_not_wait_for_fenced_locks_if_plain_ones_are_ready_much_earlier() {
     let server = Server::start_new(&[]).await;
     let uptime = async || server.info("server", "uptime_in_seconds").await.parse::<u64>().expect("a number");
     until("an almost old server", async || uptime().await >= SHORT_TTL.as_secs() - 1).await;
@@ -282,7 +282,7 @@ async fn connect_does_not_wait_for_fenced_locks_if_plain_ones_are_ready_much_ear
 }
 
 #[tokio::test]
-async fn new_client_waits_once_after_a_flush_that_another_has_noticed() {
+async fn extra_lengthy_new_client_waits_once_after_a_flush_that_another_has_noticed() {
     let server = Server::start_for(SHORT_TTL).await;
     let other = voting_client(builder(server.address())).await;
     server.type_in::<()>("FLUSHDB").await;
@@ -408,7 +408,7 @@ async fn hiding_proxy(server: &Server, restarted: &Server, picks: Picks) -> Stri
 /// The second server has the witness, as after a restart from a snapshot. Only its `run_id` differs.
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
+async fn lengthy_restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
     let scenario = async |picks: Picks| {
         let (server, restarted) = join(Server::start_for(SHORT_TTL), Server::start_new(&[])).await;
         let proxy = hiding_proxy(&server, &restarted, picks).await;
@@ -434,7 +434,7 @@ async fn restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
 
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn missing_record_proves_nothing_for_a_period_after_an_eviction() {
+async fn lengthy_missing_record_proves_nothing_for_a_period_after_an_eviction() {
     let mut server = evicting_server().await;
     let redlock = voting_client(builder(server.address())).await;
     let (kept, evicted) =

@@ -44,7 +44,7 @@ async fn one_gets_it(clients: &[Redlock], resource: &str) {
 /// A dead client has left its key on the first node. The other clients split the votes of the other nodes only sometimes, so
 /// there are many rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_left_on_the_first_node_does_not_block_clients() {
+async fn extra_lengthy_key_left_on_the_first_node_does_not_block_clients() {
     for (nodes, contenders) in [(3, 2), (3, 5), (5, 5)] {
         let cluster = Cluster::start(nodes).await;
         let clients = join_all((0..contenders).map(|_| cluster.redlock())).await;

@@ -54,7 +54,7 @@ pub(super) async fn all_count(servers: &[Server]) {
 
 /// Guarantee: Increasing tokens
 #[tokio::test]
-async fn fenced_lock_survives_a_rolling_restart_with_its_token() {
+async fn extra_lengthy_fenced_lock_survives_a_rolling_restart_with_its_token() {
     let mut cluster = Cluster::start(3).await;
     let builder = cluster.builder().ttl(SHORT_TTL).max_ttl(SHORT_TTL);
     let redlock = connected(builder.clone()).await;
@@ -101,7 +101,7 @@ async fn tokens_increase_after_all_nodes_lost_their_data() {
 
 /// Guarantee: Increasing tokens
 #[tokio::test]
-async fn lock_after_total_data_loss_waits_and_has_a_larger_token() {
+async fn lengthy_lock_after_total_data_loss_waits_and_has_a_larger_token() {
     let mut cluster = Cluster::start(3).await;
     let redlock = connected(strict(&cluster)).await;
     promptly(redlock.bootstrap()).await.expect("no lock is held");
@@ -159,7 +159,7 @@ async fn wrong_token_on_one_node_does_not_stop_fenced_locks() {
 /// After `bootstrap`, no client waits. But tokens must still increase, even if the client that calls `bootstrap` has seen no
 /// earlier token.
 #[tokio::test]
-async fn tokens_increase_after_bootstrap_with_lost_data() {
+async fn extra_lengthy_tokens_increase_after_bootstrap_with_lost_data() {
     let cluster = Cluster::start(3).await;
     let mut last = FencingToken::default();
     for forgetful in [&cluster.servers[..0], &cluster.servers[1..2], &cluster.servers[..]] {
@@ -179,7 +179,7 @@ async fn tokens_increase_after_bootstrap_with_lost_data() {
 /// Two clients acquire fenced locks all the time, while one node after the other restarts without data or with old data.
 /// Guarantee: Increasing tokens
 #[tokio::test]
-async fn tokens_increase_while_nodes_lose_their_data_in_turn() {
+async fn extra_lengthy_tokens_increase_while_nodes_lose_their_data_in_turn() {
     let mut cluster = Cluster::start(3).await;
     let clients = [client(&cluster).await, client(&cluster).await];
     let is_over = Arc::new(AtomicBool::new(false));

@@ -117,7 +117,7 @@ impl Timing {
 
 /// Guarantee: Automatic renewal
 #[test]
-fn any_timing_with_room_for_round_trips_keeps_each_kind_of_lock() {
+fn heavy_any_timing_with_room_for_round_trips_keeps_each_kind_of_lock() {
     for seed in seeds(harness::size::sized(150, 1_500)) {
         let random = &mut StdRng::seed_from_u64(seed);
         let timing = Timing::random(random);

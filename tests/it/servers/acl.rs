@@ -146,7 +146,7 @@ async fn server_without_scripts_receives_them_again() {
 }
 
 #[tokio::test]
-async fn client_without_optional_rights_works() {
+async fn lengthy_client_without_optional_rights_works() {
     for fewer in [
         "script|load",
         "info",

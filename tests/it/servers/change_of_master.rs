@@ -123,7 +123,7 @@ async fn take_turns(address: &str, moves: usize, mut move_lock: impl AsyncFnMut(
 /// The commands of `redis-cli --cluster reshard`.
 /// Guarantee: One holder
 #[tokio::test]
-async fn turns_during_slot_moves_never_overlap() {
+async fn extra_lengthy_turns_during_slot_moves_never_overlap() {
     let cluster = RedisCluster::start(3, DOWN_AFTER).await;
     let (mut from, mut to) = (&cluster.masters[0], &cluster.masters[1]);
     take_turns(&cluster.address(), sized(4, 20), async || {
@@ -135,7 +135,7 @@ async fn turns_during_slot_moves_never_overlap() {
 
 /// Guarantee: Failover of a Redis Cluster
 #[tokio::test]
-async fn turns_during_cluster_failovers_never_overlap() {
+async fn lengthy_turns_during_cluster_failovers_never_overlap() {
     let mut cluster = RedisCluster::start(3, DOWN_AFTER).await;
     take_turns(&cluster.address(), sized(1, 20), async || {
         cluster.fail_over(0).await;
@@ -146,7 +146,7 @@ async fn turns_during_cluster_failovers_never_overlap() {
 
 /// Guarantee: Failover with Sentinel
 #[tokio::test]
-async fn turns_during_sentinel_failovers_never_overlap() {
+async fn lengthy_turns_during_sentinel_failovers_never_overlap() {
     let mut watched = Watched::start(3, DOWN_AFTER).await;
     take_turns(&watched.address(), sized(1, 20), async || {
         for sentinel in &watched.sentinels {
@@ -166,7 +166,7 @@ async fn turns_during_sentinel_failovers_never_overlap() {
 /// Master and replica swap their roles behind an address that moves like a DNS name: open connections stay where they are.
 /// Guarantee: One holder
 #[tokio::test]
-async fn turns_during_role_swaps_never_overlap() {
+async fn extra_lengthy_turns_during_role_swaps_never_overlap() {
     let (mut master, mut replica) = tokio::join!(Server::start(), Server::start());
     replica.follow(&master).await;
     let name = Proxy::before(master.port()).await;

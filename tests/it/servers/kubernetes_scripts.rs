@@ -116,7 +116,7 @@ fn rotation_with_repeated_steps_locks_no_client_out() {
 }
 
 #[test]
-fn interrupted_rotation_continues_with_the_same_step() {
+fn extra_lengthy_interrupted_rotation_continues_with_the_same_step() {
     for failing_call in ["get secret", "patch secret", "delete pod redlock-3-0", "wait --for=create"] {
         let kubernetes = Kubernetes::new();
         kubernetes.interrupt("add", failing_call);

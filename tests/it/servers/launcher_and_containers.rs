@@ -125,7 +125,7 @@ async fn launched_servers_can_vote_at_once_after_a_restart() {
 
 /// The torn end has the key of a holder that notices no restart.
 #[tokio::test]
-async fn launched_server_with_a_torn_file_keeps_earlier_data() {
+async fn extra_lengthy_launched_server_with_a_torn_file_keeps_earlier_data() {
     let (launched, node) = Launched::start("1");
     let short = || builder(std::slice::from_ref(&node));
     let job = async |redlock: &Redlock| redlock.once("earlier").slot("1").run(async |_lock| ()).await;
@@ -147,7 +147,7 @@ async fn launched_server_with_a_torn_file_keeps_earlier_data() {
 }
 
 #[tokio::test]
-async fn launcher_says_why_it_cannot_repair_a_file() {
+async fn extra_lengthy_launcher_says_why_it_cannot_repair_a_file() {
     let (launched, node) = Launched::start("1");
     let _guard = promptly(client(&[node]).await.mutex("job").acquire()).await.expect("free");
     launched.done(&["kill", "1"]);
@@ -174,7 +174,7 @@ async fn launcher_says_why_it_cannot_repair_a_file() {
 }
 
 #[tokio::test]
-async fn launched_cluster_replaces_a_killed_master() {
+async fn extra_lengthy_launched_cluster_replaces_a_killed_master() {
     let (launched, address) = Launched::start("--cluster");
     // The masters of a new cluster wait for `max_ttl`.
     let redlock = promptly(builder(&[address]).connect()).await;
@@ -191,7 +191,7 @@ async fn launched_cluster_replaces_a_killed_master() {
 
 /// The master's replica is killed, too, so that no failover can help.
 #[tokio::test]
-async fn launched_cluster_grants_locks_without_one_master() {
+async fn extra_lengthy_launched_cluster_grants_locks_without_one_master() {
     let (launched, address) = Launched::start("--cluster");
     let redlock = promptly(builder(&[address]).connect()).await;
     let redlock = redlock.expect("all nodes are reachable");
@@ -290,7 +290,7 @@ async fn container_server_can_vote_and_needs_the_password() {
 }
 
 #[tokio::test]
-async fn container_password_with_whitespace_works_and_is_not_stored() {
+async fn extra_lengthy_container_password_with_whitespace_works_and_is_not_stored() {
     const ODD: &str = r#"secret nopass +@all "%s' \n $x *"#;
     for (variable, password) in [(ODD, ODD), ("secret\n", "secret"), ("secret\r\n", "secret")] {
         let container = Container::start(&[("REDLOCK_PASSWORD", variable)]).await;
@@ -303,7 +303,7 @@ async fn container_password_with_whitespace_works_and_is_not_stored() {
 }
 
 #[tokio::test]
-async fn container_in_a_rotation_accepts_both_passwords() {
+async fn extra_lengthy_container_in_a_rotation_accepts_both_passwords() {
     let variables = [
         ("REDLOCK_PASSWORD", "first"),
         ("REDLOCK_SECOND_PASSWORD", "second"),
@@ -319,7 +319,7 @@ async fn container_in_a_rotation_accepts_both_passwords() {
 }
 
 #[tokio::test]
-async fn container_operator_lists_and_releases_locks() {
+async fn extra_lengthy_container_operator_lists_and_releases_locks() {
     let container =
         Container::start(&[("REDLOCK_PASSWORD", "secret"), ("REDLOCK_OPERATOR_PASSWORD", "own")]).await;
     let redlock = container.log_in("locks", "secret").await.expect("the password");
@@ -338,7 +338,7 @@ async fn container_operator_lists_and_releases_locks() {
 }
 
 #[tokio::test]
-async fn container_allows_another_namespace_only_as_documented() {
+async fn extra_lengthy_container_allows_another_namespace_only_as_documented() {
     let page = read("deploy/redis-cluster/README.md");
     let rules = page.split('`').find(|code| code.starts_with("~shop")).expect("the rules");
     for (rules, is_allowed) in [(String::new(), false), (format!(" {rules}"), true)] {

@@ -286,7 +286,7 @@ async fn garnet_grants_only_plain_locks() {
 
 /// ElastiCache and Azure have this policy by default.
 #[tokio::test]
-async fn evicting_service_with_free_memory_elects_with_a_warning() {
+async fn extra_lengthy_evicting_service_with_free_memory_elects_with_a_warning() {
     let server = Server::start_with(&["--maxmemory", "50mb", "--maxmemory-policy", "volatile-lru"]).await;
     let redlock = promptly(Redlock::connect(server.address())).await.expect("the server runs");
     drop(promptly(redlock.election("leader").campaign()).await.expect("no other candidate"));

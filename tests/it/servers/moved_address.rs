@@ -84,7 +84,7 @@ async fn is_probed(server: &Server, times: u64) {
 
 /// Guarantee: Failover behind one address
 #[tokio::test]
-async fn holders_of_each_kind_leave_the_former_master() {
+async fn lengthy_holders_of_each_kind_leave_the_former_master() {
     let pair = Pair::start().await;
     let holder = pair.with_defaults();
     let (plain, fenced, reader, permit, leader) = soon(FAILOVER, async {
@@ -150,7 +150,7 @@ async fn holder_leaves_a_master_that_has_restarted_beside_its_successor() {
 /// The clients connect before the master has a replica, which changes its `master_replid`.
 /// Guarantee: Failover behind one address
 #[tokio::test]
-async fn busy_locks_move_to_a_replica_that_was_added_later() {
+async fn extra_lengthy_busy_locks_move_to_a_replica_that_was_added_later() {
     let pair = Pair::start_unreplicated().await;
     let mut busy = Busy::start([pair.with_defaults(), pair.with_defaults()]).await;
     pair.replica.follow(&pair.master).await;
@@ -163,7 +163,7 @@ async fn busy_locks_move_to_a_replica_that_was_added_later() {
 
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn promoted_master_waits_for_clients_of_the_former_one() {
+async fn lengthy_promoted_master_waits_for_clients_of_the_former_one() {
     const MAX_TTL: Duration = Duration::from_secs(4);
     let pair = Pair::start().await;
     let running = connect(pair.protected(MAX_TTL)).await;
@@ -299,7 +299,7 @@ async fn master_without_replicas_gets_no_probes() {
 
 /// A backup with `redis-cli --rdb` looks like a replica that has died.
 #[tokio::test]
-async fn probes_that_find_no_successor_cost_no_lock() {
+async fn extra_lengthy_probes_that_find_no_successor_cost_no_lock() {
     let (mut pair, mut other) = join(Pair::start(), Pair::start()).await;
     other.fail_over().await;
     let holder = connect(pair.unprotected().ttl(SHORT_TTL)).await;

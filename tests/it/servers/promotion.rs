@@ -29,7 +29,7 @@ async fn only_first_clients_wait(server: &Server) {
 
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn only_the_first_clients_wait_for_a_promoted_server() {
+async fn extra_lengthy_only_the_first_clients_wait_for_a_promoted_server() {
     let (cluster, replica) = join(Cluster::start(1), Server::start()).await;
     let master = &cluster.servers[0];
     for (server, other) in [(&replica, master), (master, &replica), (&replica, master)] {
@@ -41,7 +41,7 @@ async fn only_the_first_clients_wait_for_a_promoted_server() {
 
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn only_the_first_clients_wait_for_a_restarted_master_with_replicas() {
+async fn lengthy_only_the_first_clients_wait_for_a_restarted_master_with_replicas() {
     let (mut master, replica) = join(Server::start(), Server::start()).await;
     replica.follow(&master).await;
     for _ in 0..2 {
@@ -55,7 +55,7 @@ async fn only_the_first_clients_wait_for_a_restarted_master_with_replicas() {
 }
 
 #[tokio::test]
-async fn each_client_without_the_right_to_the_marker_waits_for_a_promoted_server() {
+async fn lengthy_each_client_without_the_right_to_the_marker_waits_for_a_promoted_server() {
     let (master, replica) = join(Server::start(), Server::start()).await;
     replica.follow(&master).await;
     replica.type_in::<()>("REPLICAOF NO ONE").await;

@@ -200,17 +200,17 @@ async fn follow_table(trouble: Trouble) {
 /// Guarantee: One holder
 /// Guarantee: Increasing tokens
 #[tokio::test]
-async fn servers_changed_as_documented_keep_one_holder() {
+async fn lengthy_servers_changed_as_documented_keep_one_holder() {
     follow_table(Trouble::None).await;
 }
 
 #[tokio::test]
-async fn dead_server_replaced_as_documented_keeps_elections() {
+async fn extra_lengthy_dead_server_replaced_as_documented_keeps_elections() {
     follow_table(Trouble::Dead).await;
 }
 
 #[tokio::test]
-async fn restart_in_each_deployment_keeps_terms_increasing() {
+async fn extra_lengthy_restart_in_each_deployment_keeps_terms_increasing() {
     follow_table(Trouble::Restarts).await;
 }
 
@@ -221,7 +221,7 @@ async fn deployment_rolled_back_before_reconfigure_elects_again() {
 
 /// All clients stop for each move. A server that keeps its marker does not know that it has missed tokens.
 #[tokio::test]
-async fn moving_back_keeps_tokens_increasing_only_after_the_deletion() {
+async fn extra_lengthy_moving_back_keeps_tokens_increasing_only_after_the_deletion() {
     join_all([true, false].map(async |deletes| {
         let cluster = Cluster::start(2).await;
         let mut tokens = Vec::new();
@@ -249,7 +249,7 @@ async fn servers_changed_two_at_a_time_allow_two_holders() {
 }
 
 #[tokio::test]
-async fn max_ttl_changed_as_documented_keeps_tokens_increasing() {
+async fn extra_lengthy_max_ttl_changed_as_documented_keeps_tokens_increasing() {
     let longer = SHORT_TTL + Duration::from_secs(1);
     let steps = [("A B C", SHORT_TTL), ("A B C", longer), ("A B C", SHORT_TTL)];
     let troubles = [Trouble::None, Trouble::Restarts, Trouble::Aborted];

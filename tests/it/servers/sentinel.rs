@@ -133,7 +133,7 @@ async fn planned_failover_never_has_two_holders() {
 /// lock that the other master has granted, but it still has the record that lets it vote for fenced locks.
 /// Guarantee: Failover with Sentinel
 #[tokio::test]
-async fn master_that_is_promoted_again_cannot_vote_at_once() {
+async fn lengthy_master_that_is_promoted_again_cannot_vote_at_once() {
     const TTL: Duration = SHORT_TTL;
     let watched = Watched::start(1, DOWN_AFTER).await;
     let connect = async || {
@@ -210,7 +210,7 @@ pub(crate) async fn thawed_client_needs_one_call(builder: RedlockBuilder) {
 }
 
 #[tokio::test]
-async fn thawed_client_gets_a_lock_with_its_first_call() {
+async fn extra_lengthy_thawed_client_gets_a_lock_with_its_first_call() {
     const TTL: Duration = SHORT_TTL;
     let watched = Watched::start(1, PROMPT).await;
     let builder = builder(watched.address()).ttl(TTL).max_ttl(TTL);
@@ -221,7 +221,7 @@ async fn thawed_client_gets_a_lock_with_its_first_call() {
 
 /// The master has never changed, but the Sentinels no longer know this.
 #[tokio::test]
-async fn sentinel_reset_is_named_and_ends_no_lock() {
+async fn extra_lengthy_sentinel_reset_is_named_and_ends_no_lock() {
     const TTL: Duration = SHORT_TTL;
     let watched = Watched::start(1, PROMPT).await;
     let client = || builder(watched.address()).ttl(TTL).max_ttl(TTL).connect_lazy().expect("valid settings");
@@ -266,7 +266,7 @@ async fn killed_master_is_replaced_by_its_replica() {
 
 /// Guarantee: Failover with Sentinel
 #[tokio::test]
-async fn failover_of_one_of_three_nodes_loses_no_lock() {
+async fn lengthy_failover_of_one_of_three_nodes_loses_no_lock() {
     let (mut watched, others) = join(Watched::start(1, DOWN_AFTER), Cluster::start(2)).await;
     let nodes = [vec![watched.address()], others.addresses()].concat();
     let redlock =
@@ -311,7 +311,7 @@ async fn operator_replaces_a_master_that_is_cut_off_with_a_holder() {
 /// The Sentinels wait for 30 s before they replace the master, and 30 s more after each election without a winner.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
-async fn sentinels_replace_a_master_that_is_cut_off_with_a_holder() {
+async fn lengthy_sentinels_replace_a_master_that_is_cut_off_with_a_holder() {
     let promote = async |network: &DividedNetwork| network.is_promoted_at(1, 3 * FAILOVER).await;
     holder_beyond_the_cut_loses_its_lock_first(promote).await;
 }
@@ -319,7 +319,7 @@ async fn sentinels_replace_a_master_that_is_cut_off_with_a_holder() {
 /// `SENTINEL FAILOVER` needs no votes. So one Sentinel can name another master than the majority for a long time.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
-async fn master_that_a_minority_has_promoted_is_not_used() {
+async fn lengthy_master_that_a_minority_has_promoted_is_not_used() {
     let network = DividedNetwork::start().await;
     let (here, there) = network.watched.sentinels.split_at(2);
     let holder = connect_with_ttl(address(here), SHORT_TTL).await;

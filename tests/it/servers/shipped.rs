@@ -144,7 +144,7 @@ async fn nobody_can_log_in_as_default() {
 }
 
 #[tokio::test]
-async fn repair_of_one_server_ends_no_lock() {
+async fn extra_lengthy_repair_of_one_server_ends_no_lock() {
     let mut servers = three_servers().await;
     let redlock = client(&servers).await;
     all_vote(&redlock).await;
@@ -439,7 +439,7 @@ async fn assert_paused_holder_gets_no_rival(remedy: impl AsyncFn(&ShippedServer)
 
 /// Guarantee: One holder
 #[tokio::test]
-async fn repair_of_all_servers_outlasts_a_paused_holder() {
+async fn lengthy_repair_of_all_servers_outlasts_a_paused_holder() {
     for server in assert_paused_holder_gets_no_rival(async |_| ()).await {
         assert!(has_both_keys(&server).await);
     }
@@ -447,7 +447,7 @@ async fn repair_of_all_servers_outlasts_a_paused_holder() {
 
 /// Guarantee: One holder
 #[tokio::test]
-async fn emptying_all_servers_outlasts_a_paused_holder() {
+async fn extra_lengthy_emptying_all_servers_outlasts_a_paused_holder() {
     for server in assert_paused_holder_gets_no_rival(empty).await {
         assert!(!has_both_keys(&server).await);
         assert_eq!(copies(&server).len(), 1);
@@ -470,7 +470,7 @@ async fn repair_with_bad_input_names_it_and_changes_nothing() {
 
 /// An operator may replace the log meanwhile.
 #[tokio::test]
-async fn waiting_repair_cuts_no_newer_log() {
+async fn lengthy_waiting_repair_cuts_no_newer_log() {
     let (server, torn) = torn_server().await;
     let mut script = repair(&server, "10").spawn().expect("the script runs");
     let mut lines = BufReader::new(script.stdout.take().expect("a pipe")).lines();

@@ -4,7 +4,7 @@ use harness::{PROMPT, SHORT_TTL};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 
 #[test]
-fn partitioned_holder_loses_its_lock_and_can_reconnect() {
+fn extra_lengthy_partitioned_holder_loses_its_lock_and_can_reconnect() {
     for partition in [Partition::CommandsLost, Partition::CommandsHeld] {
         let nodes = MemoryNodes::like_production(3, 1);
         let connect = || {

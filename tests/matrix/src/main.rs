@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cargo run -p redlock-matrix                      # each cell once
-//! cargo run -p redlock-matrix -- --short           # the cells that .ci/run checks
+//! cargo run -p redlock-matrix -- --short           # each deployment, with the events that move or lose its keys
 //! cargo run -p redlock-matrix -- --seconds 3600    # starts cells for an hour
 //! cargo run -p redlock-matrix -- Sentinel/ Reshard # the cells with one of these words in their names
 //! ```

@@ -20,7 +20,7 @@ fn deployments_under_load_survive_each_event() {
     assert!(status.success(), "see the report above");
 }
 
-/// The versions differ in how they replay their log, so `.ci/run` runs this cell on each of them.
+/// The versions differ in how they replay their log, so `tests/run --all` also runs this cell on Redis 6.2.
 #[test]
 #[ignore = "needs most of a minute"]
 fn shipped_servers_keep_their_locks_in_a_restart() {

@@ -1,4 +1,4 @@
-//! Searches every history of small scopes. `tests/run --all` also searches the larger ones, which takes about half an hour.
+//! Searches every history of small scopes. `tests/run --all exhaustive` also searches the larger ones.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -155,8 +155,6 @@ fn larger_cases() -> Vec<Case> {
             Small { nodes: 2, faults: a_restart(), ..Small::default() }),
         case("3 clients, 3 nodes, no timers", 1_424_575, Small { clients: 3, ..three() }),
         case("2 clients, 3 nodes of which one restarts empty, no timers", 19_424_067, Small { faults: a_restart(), ..three() }),
-        case("3 clients, 1 node: two attempts", 24_789_812,
-            Small { clients: 3, attempts: 2, ..Small::default() }),
     ]
 }
 
@@ -389,4 +387,12 @@ fn extra_heavy_larger_scopes_never_break_a_guarantee() {
     for case in larger_cases() {
         look_at_all(&case);
     }
+}
+
+/// This case takes about as long as all the larger ones together, so it runs beside them.
+#[test]
+#[ignore = "takes minutes: tests/run --all"]
+fn extra_heavy_second_attempts_never_break_a_guarantee() {
+    let small = Small { clients: 3, attempts: 2, ..Small::default() };
+    look_at_all(&case("3 clients, 1 node: two attempts", 24_789_812, small));
 }

@@ -29,7 +29,7 @@ const SHORT: Duration = secs(30);
 
 /// Guarantee: One run of a job
 #[test]
-fn results_of_frequent_calls_beside_forget_are_true() {
+fn heavy_results_of_frequent_calls_beside_forget_are_true() {
     const END: Duration = secs(20);
     fn faults(driver: &mut Driver<'_>) {
         driver.run_for(END / 4);

@@ -124,7 +124,7 @@ mod tutorial {
     }
 
     #[tokio::test]
-    async fn export_on_three_servers_survives_the_loss_of_one() {
+    async fn lengthy_export_on_three_servers_survives_the_loss_of_one() {
         let mut cluster = Cluster::start(3).await;
         let mut program = Program::start("tutorial", &cluster.addresses().join(","));
         program.prints("writing page 1").await;
@@ -148,7 +148,7 @@ mod service {
     }
 
     #[tokio::test]
-    async fn replica_at_sigterm_exits_and_the_other_leads() {
+    async fn extra_lengthy_replica_at_sigterm_exits_and_the_other_leads() {
         let cluster = Cluster::start(1).await;
         let mut first = Program::start("service", &cluster.addresses()[0]);
         first.prints("reporting minute").await;

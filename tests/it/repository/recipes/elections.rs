@@ -179,7 +179,7 @@ mod replace {
     }
 
     #[tokio::test]
-    async fn old_replica_that_stays_for_max_ttl_avoids_the_gap() {
+    async fn extra_lengthy_old_replica_that_stays_for_max_ttl_avoids_the_gap() {
         let (early, as_advised) = tokio::join!(gap(0), gap(OLD_TTL.as_secs() + 2));
         assert!(as_advised < OLD_TTL / 2 && early > OLD_TTL / 2, "{as_advised:?}, {early:?}");
     }

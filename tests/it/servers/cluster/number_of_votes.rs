@@ -36,7 +36,7 @@ async fn gets_a_lock(address: &str) {
 
 /// Guarantee: Failed nodes
 #[tokio::test]
-async fn new_client_without_the_key_starts_from_two_copies() {
+async fn extra_lengthy_new_client_without_the_key_starts_from_two_copies() {
     let mut cluster = RedisCluster::start(3, NEVER_DOWN).await;
     let address = as_locks(&cluster) + "?votes=3";
     let mut busy = busy(&address).await;
@@ -64,7 +64,7 @@ async fn new_client_without_the_key_starts_from_two_copies() {
 }
 
 #[tokio::test]
-async fn votes_changed_as_documented_refuse_the_former_number() {
+async fn extra_lengthy_votes_changed_as_documented_refuse_the_former_number() {
     let mut cluster = RedisCluster::start(3, NEVER_DOWN).await;
     let (one_vote, three_votes) = (as_locks(&cluster), as_locks(&cluster) + "?votes=3");
     let [recommended, like_other_clients] = recommended_at(&cluster.masters[1]).await;
@@ -101,7 +101,7 @@ async fn votes_changed_as_documented_refuse_the_former_number() {
 
 /// Guarantee: One holder
 #[tokio::test]
-async fn number_of_votes_outlasts_an_empty_restart() {
+async fn lengthy_number_of_votes_outlasts_an_empty_restart() {
     let mut cluster = RedisCluster::start(3, NEVER_DOWN).await;
     let (one_vote, three_votes) = (as_locks(&cluster), as_locks(&cluster) + "?votes=3");
     for (right, number, wrong) in [(&one_vote, "1", &three_votes), (&three_votes, "3", &one_vote)] {
@@ -142,7 +142,7 @@ async fn advice_for_a_cluster_with_one_master_gives_a_lock() {
 }
 
 #[tokio::test]
-async fn read_only_client_stores_nothing() {
+async fn extra_lengthy_read_only_client_stores_nothing() {
     let cluster = RedisCluster::start_unused(3, NEVER_DOWN).await;
     let keys = async || join_all(cluster.masters.iter().map(Server::all_keys)).await.concat();
     let address = cluster.address() + "?votes=3";

@@ -42,7 +42,7 @@ async fn trouble_with(redlock: &Redlock, text: &str) -> String {
 }
 
 #[tokio::test]
-async fn open_slot_with_three_votes_stops_no_lock() {
+async fn extra_lengthy_open_slot_with_three_votes_stops_no_lock() {
     let cluster = RedisCluster::start(3, NEVER_DOWN).await;
     let address = cluster.address().replace("://", "://locks:secret@") + "?votes=3";
     let mut busy = busy(&address).await;
@@ -71,7 +71,7 @@ async fn open_slot_with_three_votes_stops_no_lock() {
 }
 
 #[tokio::test]
-async fn open_slot_with_one_vote_is_named_with_its_remedy() {
+async fn extra_lengthy_open_slot_with_one_vote_is_named_with_its_remedy() {
     let cluster = RedisCluster::start(3, NEVER_DOWN).await;
     let address = cluster.address();
     let mut busy = busy(&address).await;
@@ -163,17 +163,17 @@ async fn moved_vote_counts_once(moved: &str, from: usize, to: usize) {
 }
 
 #[tokio::test]
-async fn vote_moved_to_a_later_one_counts_once() {
+async fn extra_lengthy_vote_moved_to_a_later_one_counts_once() {
     moved_vote_counts_once("redlock1", 0, 1).await;
 }
 
 #[tokio::test]
-async fn vote_moved_to_an_earlier_one_counts_once() {
+async fn lengthy_vote_moved_to_an_earlier_one_counts_once() {
     moved_vote_counts_once("redlock3", 1, 0).await;
 }
 
 #[tokio::test]
-async fn three_votes_on_one_master_give_no_lock() {
+async fn lengthy_three_votes_on_one_master_give_no_lock() {
     let cluster = RedisCluster::start(3, NEVER_DOWN).await;
     let address = cluster.address() + "?votes=3";
     let mut busy = busy(&address).await;

@@ -7,7 +7,7 @@ use super::{DOWN_AFTER, connect};
 use crate::servers::sentinel::warnings;
 
 #[tokio::test]
-async fn missing_replica_is_named_only_beside_others_with_one_vote() {
+async fn extra_lengthy_missing_replica_is_named_only_beside_others_with_one_vote() {
     let mut cluster = RedisCluster::start(3, DOWN_AFTER * 3).await;
     // A member lists a replica only after it has replicated something.
     for master in &cluster.masters {

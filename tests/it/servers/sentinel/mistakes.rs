@@ -45,7 +45,7 @@ async fn sentinel_without_the_password_is_named_until_it_has_it() {
 }
 
 #[tokio::test]
-async fn sentinel_is_not_blamed_for_a_silent_master() {
+async fn extra_lengthy_sentinel_is_not_blamed_for_a_silent_master() {
     let mut master = Server::start().await;
     let sentinels = [
         Sentinel::start(&master, 2, DOWN_AFTER, |_, _| Vec::new()).await,
@@ -93,7 +93,7 @@ async fn sentinels_with_one_id_are_named_with_and_without_a_majority() {
 }
 
 #[tokio::test]
-async fn failover_leaves_no_warning() {
+async fn extra_lengthy_failover_leaves_no_warning() {
     let watched = Watched::start(3, PROMPT).await;
     let redlock = connect(watched.address()).await;
     watched.fail_over().await;

@@ -49,7 +49,7 @@ async fn dead_sentinels_are_named_only_if_none_is_spare() {
 
 /// A new client has not seen its first poll fail. The other Sentinels know it by another address.
 #[tokio::test]
-async fn hung_sentinel_with_a_host_name_is_not_taken_for_a_former_one() {
+async fn extra_lengthy_hung_sentinel_with_a_host_name_is_not_taken_for_a_former_one() {
     let watched = Watched::start(3, DOWN_AFTER).await;
     watched.sentinels[2].process.stop();
     until_usable(&watched.sentinels[..2]).await;
