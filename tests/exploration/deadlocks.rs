@@ -48,7 +48,7 @@ const CYCLE: [&str; 3] = [
 ];
 
 #[test]
-fn opposite_order_is_a_deadlock_in_each_form() {
+fn heavy_opposite_order_is_a_deadlock_in_each_form() {
     for form in ["run", "guards", "task", "join", "own timeout", "run_until_lost", "goes on"] {
         let report = assert_found(&CYCLE, |simulation| {
             ann_and_ben(simulation, async move |process| {

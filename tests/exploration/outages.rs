@@ -191,7 +191,7 @@ fn time_in_run_to_end_does_not_count_for_the_time_limit() {
 }
 
 #[test]
-fn retries_without_a_backoff_are_a_busy_loop() {
+fn heavy_retries_without_a_backoff_are_a_busy_loop() {
     let explore = |backoff| {
         Exploration::new(1).seeds(0..2).outages(Outages::Strict).try_run(|simulation| {
             simulation.start(["a"], async move |process| {
@@ -259,7 +259,7 @@ fn helper_replays_an_outage() {
 }
 
 #[test]
-fn outage_at_the_start_or_in_a_hold_is_replayed() {
+fn heavy_outage_at_the_start_or_in_a_hold_is_replayed() {
     let replay = |value: &str| replay("helper_replays_an_outage", value);
     for (outages, cause) in [(Outages::Strict, "unwrapped"), (Outages::Lenient, "overlap")] {
         let report = only(outages).try_run(writes_after_a_loss).expect_err("a bug").to_string();

@@ -21,7 +21,7 @@ fn assert_often_found(nodes: usize, seeds: u64, service: Service) {
 }
 
 #[test]
-fn leader_that_writes_without_its_term_is_found() {
+fn heavy_leader_that_writes_without_its_term_is_found() {
     assert_often_found(1, 15, service(Bug::UnfencedLeader, &[]));
 }
 

@@ -85,7 +85,7 @@ fn exploration_that_touches_no_lock_fails() {
 
 /// Guarantee: Failed nodes
 #[test]
-fn faulty_minority_includes_nodes_that_cannot_vote_yet() {
+fn heavy_faulty_minority_includes_nodes_that_cannot_vote_yet() {
     for nodes in [3, 5] {
         let kinds = [FaultKind::Stop, FaultKind::RestartEmpty, FaultKind::Stall];
         Exploration::new(nodes).outages(Outages::Off).seeds(0..8).kinds(kinds).run(|simulation| {

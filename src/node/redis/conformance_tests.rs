@@ -80,7 +80,7 @@ fn server_deletes_keys_at_most_a_millisecond_early() {
 /// every answer that the store gives for a time in between. This shows that the simulated clock of the first
 /// test does not change the results.
 #[test]
-fn server_with_a_running_clock_answers_like_the_store() {
+fn lengthy_server_with_a_running_clock_answers_like_the_store() {
     let runtime = runtime();
     let server = runtime.block_on(Server::start_with(&["--enable-debug-command", "local"]));
     runtime.block_on(server.type_in::<()>("DEBUG SET-ACTIVE-EXPIRE 0"));

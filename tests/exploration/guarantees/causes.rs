@@ -34,7 +34,7 @@ const CAUSES: [Cause; 6] = [
 ];
 
 #[test]
-fn queued_callers_report_the_true_cause() {
+fn heavy_queued_callers_report_the_true_cause() {
     let mut number = 0;
     for nodes in NODES {
         for kind in [Kind::Mutex, Kind::Fenced, Kind::Set, Kind::Semaphore] {

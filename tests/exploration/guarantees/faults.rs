@@ -39,7 +39,7 @@ const MAX_COMMANDS_PER_SECOND: u64 = 300;
 /// Guarantee: One leader
 /// Guarantee: One run of a job
 #[test]
-fn default_faults_break_no_guarantee() {
+fn heavy_default_faults_break_no_guarantee() {
     explore(8, Exploration::new);
 }
 
@@ -106,7 +106,7 @@ fn heavy_slow_quorum_breaks_no_guarantee() {
 }
 
 #[test]
-fn same_seed_repeats_the_history() {
+fn heavy_same_seed_repeats_the_history() {
     // These kinds consist of the others, and have the most tasks and locks.
     for kind in [Kind::Set, Kind::Semaphore, Kind::Election] {
         let timelines = || {

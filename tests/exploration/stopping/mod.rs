@@ -82,7 +82,7 @@ fn select_that_polls_the_work_first_overlaps() {
 }
 
 #[test]
-fn guard_of_each_kind_stops_at_the_loss() {
+fn heavy_guard_of_each_kind_stops_at_the_loss() {
     let kinds: [fn(&Redlock) -> AnyLock; 4] = [
         |redlock| redlock.fenced_mutex("a").into(),
         |redlock| redlock.mutex_all(["a", "b"]).into(),
@@ -157,14 +157,14 @@ fn is_valid_leaves_time_for_a_step_and_remaining_does_not() {
 }
 
 #[test]
-fn ensure_valid_for_leaves_time_for_a_long_step() {
+fn heavy_ensure_valid_for_leaves_time_for_a_long_step() {
     assert_passes(without_pauses, async |process| {
         work_in_steps(process, secs(4), |lock| lock.ensure_valid_for(secs(4)).is_ok()).await;
     });
 }
 
 #[test]
-fn is_leader_leaves_time_for_a_step() {
+fn heavy_is_leader_leaves_time_for_a_step() {
     assert_passes(without_pauses, async |process| {
         let Ok(leadership) = process.redlock().election("a").campaign().await else { return };
         for _ in (0..4).take_while(|_| leadership.is_leader()) {
@@ -174,7 +174,7 @@ fn is_leader_leaves_time_for_a_step() {
 }
 
 #[test]
-fn request_in_flight_ends_before_the_next_holder() {
+fn heavy_request_in_flight_ends_before_the_next_holder() {
     assert_passes(without_pauses, async |process| {
         let Ok(guard) = process.redlock().mutex("a").await else { return };
         let requests = async {

@@ -103,7 +103,7 @@ fn assert_each_exit_releases(start: impl Future<Output = (Cluster, RedlockBuilde
 }
 
 #[test]
-fn guard_dropped_after_its_runtime_is_released_over_tcp() {
+fn lengthy_guard_dropped_after_its_runtime_is_released_over_tcp() {
     assert_each_exit_releases(tcp());
 }
 

@@ -237,7 +237,7 @@ fn heavy_one_of_several_competing_tries_succeeds() {
 /// these two locks.
 /// Guarantee: Sets without deadlocks
 #[test]
-fn clients_with_overlapping_pairs_all_make_progress() {
+fn heavy_clients_with_overlapping_pairs_all_make_progress() {
     for seed in seeds(3) {
         in_paused_time(async {
             let nodes = MemoryNodes::seeded(3, seed);

@@ -259,7 +259,7 @@ async fn inner_lock_is_free_at_once_if_the_work_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn inner_lock_is_free_at_once_after_a_panic_or_a_drop() {
+async fn heavy_inner_lock_is_free_at_once_after_a_panic_or_a_drop() {
     for end in [End::Panic, End::UserDrop] {
         assert_gaps(end, |_, _| Some(AT_ONCE)).await;
     }

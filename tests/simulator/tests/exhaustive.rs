@@ -198,7 +198,7 @@ fn heavy_small_scopes_never_break_a_guarantee() {
 
 /// Guarantee: Increasing tokens
 #[test]
-fn fenced_scopes_never_break_a_guarantee() {
+fn heavy_fenced_scopes_never_break_a_guarantee() {
     let met: BTreeSet<_> = fences().iter().flat_map(|case| look_at_all(case).pairs.into_keys()).collect();
     for event in ["Tick", "Answer", "Abandon"] {
         assert!(met.contains(&("Raising", event)), "the event {event} never happened in the state Raising");

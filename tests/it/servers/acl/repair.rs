@@ -134,8 +134,11 @@ async fn survives_two_short_mistakes(script_rules: &str) {
     proxy.heal();
 
     let _holder = acquired(cluster.redlock().await.namespace("shop").mutex("b")).await;
-    let _waiter = tokio::spawn(in_the_end(redlock.mutex("b")));
+    let waiter = tokio::spawn(in_the_end(redlock.mutex("b")));
     until("a wait list", async || server.type_in("EXISTS shop#wait:b").await).await;
+    // The proxy ends with the runtime, whose exit would then wait for `node_timeout`.
+    waiter.abort();
+    redlock.shutdown(PROMPT).await;
 }
 
 #[tokio::test]

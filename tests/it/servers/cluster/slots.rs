@@ -168,7 +168,7 @@ async fn extra_lengthy_vote_moved_to_a_later_one_counts_once() {
 }
 
 #[tokio::test]
-async fn lengthy_vote_moved_to_an_earlier_one_counts_once() {
+async fn extra_lengthy_vote_moved_to_an_earlier_one_counts_once() {
     moved_vote_counts_once("redlock3", 1, 0).await;
 }
 
