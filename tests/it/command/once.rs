@@ -222,7 +222,7 @@ async fn recorded_job_whose_program_cannot_start_names_its_rerun() {
 /// The server fails when it has the record, and returns within the margin, in which the lock is lost. The
 /// command cannot tell this from a longer stall, in which another machine has recorded the job and run it.
 #[tokio::test]
-async fn extra_lengthy_recorded_job_whose_lock_is_lost_before_the_start_advises_a_check_before_its_rerun() {
+async fn lengthy_recorded_job_whose_lock_is_lost_before_the_start_advises_a_check_before_its_rerun() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     let proxy = Proxy::before(server.port()).await;

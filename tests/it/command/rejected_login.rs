@@ -70,7 +70,7 @@ async fn rejections_count_only_if_they_leave_no_majority() {
 }
 
 #[tokio::test]
-async fn extra_lengthy_login_that_ends_during_the_wait_starts_no_program() {
+async fn lengthy_login_that_ends_during_the_wait_starts_no_program() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     server.type_in::<()>("ACL SETUSER old on >secret ~* &* +@all").await;

@@ -99,7 +99,7 @@ async fn job_with_an_unreadable_record_runs_only_without_a_holder() {
 }
 
 #[tokio::test]
-async fn extra_lengthy_unwritable_record_after_a_wait_for_a_holder_is_a_conflict() {
+async fn unwritable_record_after_a_wait_for_a_holder_is_a_conflict() {
     let cluster = Cluster::start(1).await;
     let _service = with_temporary_refusals(&cluster).await;
     let guard = reserved_mutex(&cluster.redlock().await, "once:a").await.expect("free");

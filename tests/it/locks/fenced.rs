@@ -159,7 +159,7 @@ async fn wrong_token_on_one_node_does_not_stop_fenced_locks() {
 /// After `bootstrap`, no client waits. But tokens must still increase, even if the client that calls `bootstrap` has seen no
 /// earlier token.
 #[tokio::test]
-async fn extra_lengthy_tokens_increase_after_bootstrap_with_lost_data() {
+async fn lengthy_tokens_increase_after_bootstrap_with_lost_data() {
     let cluster = Cluster::start(3).await;
     let mut last = FencingToken::default();
     for forgetful in [&cluster.servers[..0], &cluster.servers[1..2], &cluster.servers[..]] {

@@ -447,7 +447,7 @@ async fn lengthy_repair_of_all_servers_outlasts_a_paused_holder() {
 
 /// Guarantee: One holder
 #[tokio::test]
-async fn extra_lengthy_emptying_all_servers_outlasts_a_paused_holder() {
+async fn lengthy_emptying_all_servers_outlasts_a_paused_holder() {
     for server in assert_paused_holder_gets_no_rival(empty).await {
         assert!(!has_both_keys(&server).await);
         assert_eq!(copies(&server).len(), 1);

@@ -36,7 +36,7 @@ async fn gets_a_lock(address: &str) {
 
 /// Guarantee: Failed nodes
 #[tokio::test]
-async fn extra_lengthy_new_client_without_the_key_starts_from_two_copies() {
+async fn lengthy_new_client_without_the_key_starts_from_two_copies() {
     let mut cluster = RedisCluster::start(3, NEVER_DOWN).await;
     let address = as_locks(&cluster) + "?votes=3";
     let mut busy = busy(&address).await;
