@@ -50,9 +50,11 @@ const NO_TRACKING: &str = "-client|tracking";
 /// The arguments of a server that does not report changed keys to the holders.
 pub const SILENT: [&str; 8] = ["--user", "default", "on", "nopass", "~*", "&*", "+@all", NO_TRACKING];
 
-/// Whether the tests run on the oldest supported server.
+/// Whether the tests run on the oldest supported server. The installed one is never that old.
 pub fn is_redis_6() -> bool {
-    static IS_6: LazyLock<bool> = LazyLock::new(|| matches!(redis_version(&[]), Some((6, _))));
+    static IS_6: LazyLock<bool> = LazyLock::new(|| {
+        std::env::var_os("REDLOCK_TEST_SERVER").is_some() && matches!(redis_version(&[]), Some((6, _)))
+    });
     *IS_6
 }
 

@@ -289,7 +289,7 @@ async fn unused_resources_take_at_most_two_round_trips_each() {
     // executed the earlier commands.
     promptly(redlock.diagnose()).await;
     let before = scripts(&cluster).await;
-    let releases = promptly(join_all(guards.into_iter().flatten().map(FencedGuard::release))).await;
+    let releases = redlock.at_once(join_all(guards.into_iter().flatten().map(FencedGuard::release))).await;
     assert!(releases.iter().all(|release| release.is_ok()), "{releases:?}");
     let is_lock = |standing: &harness::KeyOnNode| standing.key.starts_with("redlock:");
     until("all locks are gone", async || !cluster.keys().await.iter().any(is_lock)).await;

@@ -35,7 +35,7 @@ async fn unrenewed_lock_reports_its_loss_before_the_end() {
     promptly(guard.lost()).await;
     assert!(guard.remaining() <= ttl / 10, "the loss was reported too early: {guard:?}");
     // 1 s minus 12 ms of drift and 98.8 ms of margin.
-    assert_eq!((start.elapsed(), handle.is_valid(), handle.remaining()), (ms(890), false, ms(98)),);
+    assert_eq!((start.elapsed(), handle.is_valid(), handle.remaining()), (ms(890), false, ms(98)));
     sleep(guard.remaining()).await;
     assert!(guard.remaining().is_zero() && handle.remaining().is_zero());
     assert!(matches!(guard.extend(ttl).await, Err(ExtendError::Lost)), "a lost lock is valid again");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{join, join_all, try_join_all};
 use harness::rewriter::Rewriter;
 use harness::size::sized;
-use harness::{Cluster, LONG_TTL, SILENT, Server, UnlessHeld, memory_nodes, over, promptly, until};
+use harness::{Cluster, LONG_TTL, PROMPT, SILENT, Server, UnlessHeld, memory_nodes, over, promptly, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::testing::{FaultPlan, MemoryNodes, Partition};
@@ -14,7 +14,7 @@ use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, RunError, Semapho
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{ONE_SEED, RELEASE_SCRIPT, counted_client, in_paused_time, ms, seeds};
+use crate::common::{ONE_SEED, RELEASE_SCRIPT, connected, counted_client, in_paused_time, ms, seeds};
 
 #[tokio::test(start_paused = true)]
 async fn permits_are_ordinary_locks_of_at_most_n_holders() {
@@ -501,16 +501,18 @@ async fn waiter_joins_polls_and_leaves_all_wait_lists_together() {
     const PERMITS: usize = 256;
     let cluster = Cluster::start_with(1, &SILENT).await;
     let (server, _guards) = (&cluster.servers[0], take_all(&cluster, PERMITS).await);
-    let semaphore = counted_client(cluster.builder()).await.semaphore("a", PERMITS);
+    // With its own thread, timing would decide which commands share a batch.
+    let semaphore =
+        connected(cluster.builder().node_timeout(PROMPT).own_thread(false)).await.semaphore("a", PERMITS);
     server.type_in::<()>("CONFIG RESETSTAT").await;
-    let (start, waiting) = (Instant::now(), tokio::spawn(semaphore.acquire()));
+    let waiting = tokio::spawn(semaphore.acquire());
     until("three polls of each permit", async || server.calls("zadd").await >= 4 * PERMITS as u64).await;
     assert_eq!(wait_lists(server).await, PERMITS);
     waiting.abort();
     until("it has left", async || wait_lists(server).await == 0).await;
-    // Seven if nothing interrupts the client. On a slow machine, it polls for longer.
-    let calls = server.calls("evalsha").await;
-    assert!(calls <= 20 + 4 * start.elapsed().as_secs(), "{calls} calls in {:?}", start.elapsed());
+    // Seven calls for four rounds, if nothing interrupts the client. On a slow machine, it polls for longer.
+    let (calls, rounds) = (server.calls("evalsha").await, server.calls("zadd").await / PERMITS as u64);
+    assert!(calls <= 8 * rounds, "{calls} calls for {rounds} rounds");
 }
 
 #[tokio::test]
