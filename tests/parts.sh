@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # The parts of `tests/run --all`. Each must end within 30 minutes on two cores, after the build.
 # CONTRIBUTING.md and the GitHub workflow name them, too.
+# shellcheck disable=SC2034,SC2154 # tests/run reads PARTS, and tests/steps.sh sets `runnable`
 
 PARTS='installed redis valkey redis-6.2 matrix matrix-redis matrix-valkey in-memory explorations simulator exhaustive new-seeds checks macos package'
 
