@@ -37,9 +37,10 @@ async fn server_with_a_torn_file() -> Server {
     server
 }
 
-/// This holder notices no restart.
+/// This holder notices no restart. With protection, it would run a script, whose `EXEC` closes the torn transaction on Redis 6.2.
 async fn paused_holder(server: &Server) -> (PausableClient, Guard) {
-    let client = PausableClient::connect(over([server.address()]).ttl(SHORT_TTL).max_ttl(SHORT_TTL)).await;
+    let builder = unprotected(over([server.address()])).ttl(SHORT_TTL).max_ttl(SHORT_TTL);
+    let client = PausableClient::connect(builder).await;
     let guard = acquired(client.mutex("job")).await;
     client.pause().await;
     (client, guard)
