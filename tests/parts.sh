@@ -7,7 +7,7 @@ PARTS='installed redis valkey redis-6.2 matrix matrix-redis matrix-valkey in-mem
 
 # The tests that use no server, and whose long versions need a core for minutes.
 EXHAUSTIVE='binary(exhaustive)' SIMULATOR='binary(simulation)' EXPLORATIONS='binary(exploration)'
-IN_MEMORY="($HEAVY and binary(it))"
+IN_MEMORY="(($HEAVY | $EXTRA_HEAVY) and binary(it))"
 WITH_SERVERS="not ($EXHAUSTIVE | $SIMULATOR | $EXPLORATIONS | $IN_MEMORY | binary(matrix))"
 
 # Most tests need Redis 7 for their own commands. These run on Redis 6.2, beside those of each commit.
@@ -47,6 +47,8 @@ run_part() {
         new-seeds) step "$1" tests/new-seeds ;;
         checks)
             step "$1: each feature" .ci/check features
+            step "$1: refusals without TLS" cargo test --quiet --locked -p redlock-quorum --features serde --lib --test it \
+                -- tls_address_without_the_feature client::settings::
             step "$1: fuzz target" .ci/check fuzz_target
             ;;
         macos) step "$1" .ci/check macos ;;

@@ -40,7 +40,7 @@ jobs:
           sudo env "HOME=$HOME" "PATH=$PATH" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" tests/run | tee "$RUNNER_TEMP/tests.log"
           if grep '^skipped' "$RUNNER_TEMP/tests.log"; then exit 1; fi
 
-  # The parts of tests/parts.sh. The log of `new-seeds` says how to replay each finding.
+  # The parts of tests/parts.sh, as root for the tests with namespaces. The log of `new-seeds` says how to replay each finding.
   long-tests:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-24.04
@@ -53,7 +53,7 @@ jobs:
       - uses: actions/checkout@v6
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal --component clippy,rustfmt
       - uses: mamba-org/setup-micromamba@v3
-      - run: tests/run --all ${{ matrix.part }}
+      - run: sudo env "HOME=$HOME" "PATH=$PATH" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" tests/run --all ${{ matrix.part }}
 
   # The Compose section of deploy/redis-cluster/README.md, with the image that compose.yaml names.
   compose:
