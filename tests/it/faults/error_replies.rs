@@ -195,8 +195,9 @@ async fn server_that_cannot_save_refuses_with_the_reason() {
         std::fs::create_dir(&nowhere).expect("a directory of the server's");
         server.type_in::<()>(&format!("CONFIG SET dir {}", nowhere.display())).await;
         std::fs::remove_dir(&nowhere).expect("an empty directory");
-        server.ask::<()>(redis::cmd("CONFIG").arg("SET").arg("save").arg("3600 1")).await;
+        // In this order: with a save point, an aged server saves by itself at once, and `BGSAVE` fails meanwhile.
         server.type_in::<redis::Value>("BGSAVE").await;
+        server.ask::<()>(redis::cmd("CONFIG").arg("SET").arg("save").arg("3600 1")).await;
         until("a failed save", async || server.info("persistence", "rdb_last_bgsave_status").await == "err")
             .await;
     }
