@@ -364,7 +364,7 @@ async fn observers_of_one_client_share_their_polls() {
     promptly(leadership.proclaim("first")).await.expect("it leads");
     all_see("first").await;
     let scripts = async || cluster.servers[0].calls("evalsha").await;
-    let (before, start) = (scripts().await, Instant::now());
+    let (start, before) = (Instant::now(), scripts().await);
     until("five polls", async || scripts().await >= before + 5).await;
     promptly(leadership.proclaim("second")).await.expect("it leads");
     all_see("second").await;

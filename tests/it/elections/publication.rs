@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use harness::{Cluster, memory_nodes, promptly, until};
+use harness::{Cluster, SILENT, memory_nodes, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{Election, FencingToken, InspectError, LeaderChange, ProclaimError, Redlock};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{HOUR, connected, ms, reset_stats, secs};
+use crate::common::{HOUR, connected, counted_client, ms, reset_stats, secs};
 
 const SOON: Duration = ms(1_010);
 
@@ -111,22 +111,22 @@ async fn failed_proclaim_is_repeated_within_a_second() {
     }
 }
 
-/// With this lease, no renewal is due, so each script is a publication.
+/// With this lease, no renewal is due, and this server tracks no key. So each script is a publication.
 #[tokio::test]
 async fn refused_publication_is_repeated_once_a_second_until_stored() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_with(1, &SILENT).await;
     let server = &cluster.servers[0];
-    let redlock = connected(cluster.builder().ttl(HOUR).max_ttl(HOUR)).await;
+    let redlock = counted_client(cluster.builder().ttl(HOUR).max_ttl(HOUR)).await;
     redlock.bootstrap().await.expect("no lock is held");
+    let start = Instant::now();
     let leadership = promptly(redlock.election("job").campaign()).await.expect("elected");
     let scripts = async || server.calls("evalsha").await + server.calls("eval").await;
 
     server.type_in::<()>("CONFIG SET maxmemory 1").await;
-    let start = Instant::now();
     assert!(matches!(leadership.proclaim("new").await, Err(ProclaimError::NoQuorum(_))));
     reset_stats(&cluster).await;
     until("four more publications", async || scripts().await >= 4).await;
-    assert!(start.elapsed() >= secs(3), "{:?}", start.elapsed());
+    assert!(start.elapsed() >= secs(4), "{:?}", start.elapsed());
 
     server.type_in::<()>("CONFIG SET maxmemory 0").await;
     let is_stored = async || server.value("redlock#leader:job").await.is_some_and(|it| it.ends_with("new"));
