@@ -14,7 +14,7 @@ use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, RunError, Semapho
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{ONE_SEED, RELEASE_SCRIPT, connected, counted_client, in_paused_time, ms, seeds};
+use crate::common::{ONE_SEED, RELEASE_SCRIPT, connected, in_paused_time, ms, seeds};
 
 #[tokio::test(start_paused = true)]
 async fn permits_are_ordinary_locks_of_at_most_n_holders() {
@@ -477,6 +477,11 @@ async fn take_all(cluster: &Cluster, permits: usize) -> Vec<Guard> {
     try_join_all((0..permits).map(|_| promptly(semaphore.acquire()))).await.expect("free")
 }
 
+/// With its own thread, timing would decide which commands of a client share a batch.
+async fn batching_client(cluster: &Cluster) -> Redlock {
+    connected(cluster.builder().node_timeout(PROMPT).own_thread(false)).await
+}
+
 async fn wait_lists(server: &Server) -> usize {
     server.type_in::<Vec<String>>("KEYS redlock#wait:*").await.len()
 }
@@ -486,13 +491,14 @@ async fn last_free_permit_is_found_in_one_call() {
     let cluster = Cluster::start_with(1, &SILENT).await;
     let (server, mut guards) = (&cluster.servers[0], take_all(&cluster, 256).await);
     promptly(guards.remove(0).release()).await.expect("held");
-    let semaphore = counted_client(cluster.builder()).await.semaphore("a", 256);
-    let commands =
-        async || server.info("stats", "total_commands_processed").await.parse::<u64>().expect("a number");
-    let before = commands().await;
+    let semaphore = batching_client(&cluster).await.semaphore("a", 256);
+    server.type_in::<()>("CONFIG RESETSTAT").await;
     let _guard = promptly(semaphore.acquire()).await.expect("one is free");
-    let commands = commands().await - before;
-    assert!(commands <= 15, "{commands} commands, including those in scripts");
+    let commands: u64 = server.info("stats", "total_commands_processed").await.parse().expect("a number");
+    // About a dozen, and some checks of the witness, whose number depends on timing.
+    assert!(commands <= 32, "{commands} commands, including those in scripts");
+    let (searches, attempts) = (server.calls("mget").await, server.calls("set").await);
+    assert!(searches <= 1 && attempts <= 2, "{searches} searches and {attempts} attempts");
 }
 
 /// Guarantee: Cheap waiting
@@ -501,9 +507,7 @@ async fn waiter_joins_polls_and_leaves_all_wait_lists_together() {
     const PERMITS: usize = 256;
     let cluster = Cluster::start_with(1, &SILENT).await;
     let (server, _guards) = (&cluster.servers[0], take_all(&cluster, PERMITS).await);
-    // With its own thread, timing would decide which commands share a batch.
-    let semaphore =
-        connected(cluster.builder().node_timeout(PROMPT).own_thread(false)).await.semaphore("a", PERMITS);
+    let semaphore = batching_client(&cluster).await.semaphore("a", PERMITS);
     server.type_in::<()>("CONFIG RESETSTAT").await;
     let waiting = tokio::spawn(semaphore.acquire());
     until("three polls of each permit", async || server.calls("zadd").await >= 4 * PERMITS as u64).await;
