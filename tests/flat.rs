@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use harness::pausable::runtime_of;
-use harness::{Cluster, PROMPT, alone_in_process, memory_nodes, soon, until, until_all_have_answered};
+use harness::{Cluster, alone_in_process, memory_nodes, promptly, until, until_all_have_answered};
 use redlock_quorum::Redlock;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::runtime::Handle;
 
 const NODES: usize = 3;
 const WARM_UP: usize = 2_000;
-const PAIRS: usize = 10_000;
+
+/// The numbers of locks after which the heap is measured, until it has not grown. Each is at least twice the one before, so that a
+/// leak into a `Vec` or a map, which double their capacity, shows each time.
+const TOTALS: [usize; 3] = [10_000, 20_000, 40_000];
 
 /// The number of simultaneous calls. On a busy machine, thousands of single calls one after the other would take minutes.
 const AT_ONCE: usize = 20;
-
-/// In bytes. A buffer may still grow after the warm-up, but a leak of one pointer for each lock reaches this limit.
-const MAX_GROWTH: usize = (PAIRS - WARM_UP) * 8;
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -30,21 +30,29 @@ fn heap_bytes() -> usize {
     stats.bytes_allocated - stats.bytes_deallocated
 }
 
+/// If a server stalls for 0.1 s, the queues of the connections grow by about 80 KB, and keep that capacity. That can happen at any time,
+/// but not again and again. A leak of one pointer for each lock shows in every measurement.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lengthy_client_after_ten_thousand_locks_uses_no_more_memory() {
     let _alone = alone_in_process().await;
     let cluster = Cluster::start(NODES).await;
     let redlock = cluster.redlock().await;
-    acquire_and_release(&redlock, 0..WARM_UP).await;
-    nothing_but_the_client_lives(&redlock, &cluster).await;
-    let before = heap_bytes();
-
-    acquire_and_release(&redlock, WARM_UP..PAIRS).await;
-    cluster.assert_nothing_left().await;
-    nothing_but_the_client_lives(&redlock, &cluster).await;
-    let growth = heap_bytes().saturating_sub(before);
-    println!("grew by {growth} bytes from {before}");
-    assert!(growth < MAX_GROWTH, "{} bytes for each lock", growth / (PAIRS - WARM_UP));
+    let heap_after = async |pairs| {
+        acquire_and_release(&redlock, pairs).await;
+        cluster.assert_nothing_left().await;
+        nothing_but_the_client_lives(&redlock, &cluster).await;
+        heap_bytes()
+    };
+    let (mut done, mut before) = (WARM_UP, heap_after(0..WARM_UP).await);
+    for total in TOTALS {
+        let after = heap_after(done..total).await;
+        println!("{before} bytes after {done} locks, {after} after {total}");
+        if after < before + (total - done) * size_of::<usize>() {
+            return;
+        }
+        (done, before) = (total, after);
+    }
+    panic!("the heap keeps growing");
 }
 
 /// Calls `step` with ever new names. A store keeps some garbage until its next sweep, but far less than a key for each name.
@@ -113,16 +121,13 @@ async fn nothing_but_the_client_lives(redlock: &Redlock, cluster: &Cluster) {
 
 /// Uses another resource for each lock, like a real service.
 async fn acquire_and_release(redlock: &Redlock, pairs: std::ops::Range<usize>) {
-    let all = async {
-        for first in pairs.step_by(AT_ONCE) {
-            let each = (first..first + AT_ONCE).map(async |pair| {
-                let guard = redlock.mutex(format!("invoices/{pair}")).acquire().await.expect("free");
-                // Otherwise, a node that falls behind gets a backlog, whose buffers keep their size.
-                until_all_have_answered(&guard).await;
-                guard.release().await.expect("it was held");
-            });
-            join_all(each).await;
-        }
-    };
-    soon(PROMPT * 3, all).await;
+    for first in pairs.step_by(AT_ONCE) {
+        let each = (first..first + AT_ONCE).map(async |pair| {
+            let guard = redlock.mutex(format!("invoices/{pair}")).acquire().await.expect("free");
+            // Otherwise, a node that falls behind gets a backlog, whose buffers keep their size.
+            until_all_have_answered(&guard).await;
+            guard.release().await.expect("it was held");
+        });
+        promptly(join_all(each)).await;
+    }
 }
