@@ -29,6 +29,9 @@ const TTL: Duration = Duration::from_secs(1);
 /// The Sentinels replace a master that does not answer for this time.
 const DOWN_AFTER: Duration = Duration::from_millis(500);
 
+/// For a test in which no master fails. With [`DOWN_AFTER`], a stall of the machine would start a failover.
+const DOWN_AFTER_DEFAULT: Duration = Duration::from_secs(30);
+
 /// A new master is not used for this time, because not all clients have noticed the failover.
 const SETTLED: Duration = Duration::from_secs(2);
 
@@ -118,14 +121,14 @@ async fn lock_moves_once(mut watched: Watched, replace_master: impl AsyncFnOnce(
     // By default, a try would wait only a quarter of the short ttl for its reply.
     let newcomer = connected(builder(watched.address()).node_timeout(TTL * 3 / 4)).await;
     let guard =
-        newcomer.fenced_mutex("other").try_acquire().await.unless_held().expect("the master can still vote");
+        newcomer.fenced_mutex("unused").try_acquire().await.unless_held().expect("the master can still vote");
     assert!(guard.is_some());
 }
 
 /// Guarantee: Failover with Sentinel
 #[tokio::test]
 async fn planned_failover_never_has_two_holders() {
-    let watched = Watched::start(1, DOWN_AFTER).await;
+    let watched = Watched::start(1, DOWN_AFTER_DEFAULT).await;
     lock_moves_once(watched, async |watched| watched.fail_over().await).await;
 }
 
@@ -135,7 +138,7 @@ async fn planned_failover_never_has_two_holders() {
 #[tokio::test]
 async fn lengthy_master_that_is_promoted_again_cannot_vote_at_once() {
     const TTL: Duration = SHORT_TTL;
-    let watched = Watched::start(1, DOWN_AFTER).await;
+    let watched = Watched::start(1, DOWN_AFTER_DEFAULT).await;
     let connect = async || {
         let connected = async || builder(watched.address()).ttl(TTL).max_ttl(TTL).connect().await;
         until("a connection", async || connected().await.is_ok()).await;
@@ -162,7 +165,7 @@ async fn lengthy_master_that_is_promoted_again_cannot_vote_at_once() {
 /// The former master would still grant locks.
 #[tokio::test]
 async fn client_paused_during_a_failover_cannot_use_the_former_master() {
-    let watched = Watched::start(1, DOWN_AFTER).await;
+    let watched = Watched::start(1, DOWN_AFTER_DEFAULT).await;
     let newcomer = connect(watched.address()).await;
     let paused = PausableClient::connect(builder(watched.address())).await;
     paused.pause().await;
@@ -352,7 +355,7 @@ async fn lengthy_master_that_a_minority_has_promoted_is_not_used() {
 /// The other Sentinels could have promoted another server.
 #[tokio::test]
 async fn sentinel_without_a_majority_is_not_trusted() {
-    let watched = Watched::start(3, DOWN_AFTER).await;
+    let watched = Watched::start(3, DOWN_AFTER_DEFAULT).await;
     // The client finds the other Sentinels.
     let redlock = connect(address(&watched.sentinels[..1])).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
@@ -465,7 +468,7 @@ async fn documented_sentinel_user_can_lock_but_not_remove_the_master() {
 
 #[tokio::test]
 async fn sentinel_user_may_be_forbidden_to_ask_for_other_sentinels() {
-    let watched = Watched::start(3, DOWN_AFTER).await;
+    let watched = Watched::start(3, DOWN_AFTER_DEFAULT).await;
     for sentinel in &watched.sentinels {
         let rights = "on >guard +sentinel|myid +sentinel|master";
         sentinel.type_in::<()>(&format!("ACL SETUSER client {rights}")).await.expect("an operator");
@@ -478,7 +481,7 @@ async fn sentinel_user_may_be_forbidden_to_ask_for_other_sentinels() {
 
 #[tokio::test]
 async fn wrong_settings_are_reported_for_each_sentinel() {
-    let watched = Watched::start(1, DOWN_AFTER).await;
+    let watched = Watched::start(1, DOWN_AFTER_DEFAULT).await;
     let sentinel = watched.sentinels[0].address();
     for (address, expected) in [
         (watched.address().replace("guard", "other"), "wrong user name or password"),
