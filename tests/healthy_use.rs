@@ -32,7 +32,7 @@ mod readme {
         let redlock = Redlock::connect(test_server()).await.expect("reachable");
         let election = redlock.election("scheduler");
         tokio::spawn(async move { schedule(&redlock).await });
-        harness::until("a leader", async || election.leader().await.expect("reachable").is_some()).await;
+        harness::until("a leader", async || matches!(election.leader().await, Ok(Some(_)))).await;
     }
 
     pub(super) fn run_programs() {

@@ -130,17 +130,19 @@ async fn helper_reads_its_log_after_each_loss() {
     let log = Log { is_slow: true, ..Log::default() };
     let _subscriber = tracing::subscriber::set_default(log.clone());
     let redlock = Redlock::connect("memory://").await.expect("valid settings");
-    let mut in_time = 0;
-    for number in 0..10 {
+    let (mut number, mut in_a_row) = (0, 0);
+    until("five losses in a row that are logged in time", async || {
+        number += 1;
         let mutex = redlock.mutex(format!("job/{number}"));
         let result = mutex.run(async |_| {
             mutex.force_release().await.expect("an answer");
             pending::<()>().await;
         });
         assert!(matches!(promptly(result).await, Err(RunError::Lost(_))));
-        in_time += usize::from(log.has(&["lock lost", &format!("job/{number}")]));
-    }
-    assert!(in_time > 5, "{in_time} of 10");
+        in_a_row = if log.has(&["lock lost", &format!("job/{number}")]) { in_a_row + 1 } else { 0 };
+        in_a_row == 5
+    })
+    .await;
 }
 
 #[cfg(feature = "blocking")]

@@ -1,12 +1,10 @@
 //! `redlock bootstrap` and `reconfigure`.
 
-use harness::Cluster;
-
-use super::{TTL, run};
+use super::{TTL, awaited_servers, run, settings_file};
 
 #[tokio::test]
 async fn operator_changes_how_fenced_locks_work_without_writing_a_program() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = awaited_servers(3).await;
     cluster.servers[2].kill();
     let fenced = ["run", "job", "--fenced", "--nonblock", "--", "true"];
     let (code, _, error) = run(&cluster, &fenced).await;
@@ -19,8 +17,8 @@ async fn operator_changes_how_fenced_locks_work_without_writing_a_program() {
     assert!(code == 0 && output.contains(&cluster.addresses()[0]), "{output}{error}");
     assert_eq!(run(&cluster, &fenced).await.0, 0);
 
-    let file = cluster.servers[0].directory().join("redlock.toml");
-    let settings = std::fs::read_to_string(&file).expect("written by the first command");
+    let file = settings_file(&cluster);
+    let settings = std::fs::read_to_string(&file).expect("a file");
     std::fs::write(&file, settings.replace(TTL, "10s")).expect("a file");
     let (code, _, error) = run(&cluster, &["bootstrap", "--yes"]).await;
     assert!(code == 125 && error.contains("reconfigure"), "the servers know another max_ttl: {code} {error}");
@@ -30,7 +28,7 @@ async fn operator_changes_how_fenced_locks_work_without_writing_a_program() {
 
 #[tokio::test]
 async fn reconfigure_shows_what_changes_before_it_asks() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = awaited_servers(3).await;
     let addresses = cluster.addresses();
     let nodes = addresses.join(", ");
     let (_, unused, _) = run(&cluster, &["reconfigure"]).await;
@@ -44,8 +42,8 @@ async fn reconfigure_shows_what_changes_before_it_asks() {
     assert!(partial.contains(&format!("{}: cannot be read", addresses[2])), "{partial}");
     assert!(partial.contains("nothing changes on the servers that were read"), "{partial}");
 
-    let file = cluster.servers[0].directory().join("redlock.toml");
-    let settings = std::fs::read_to_string(&file).expect("written by the first command");
+    let file = settings_file(&cluster);
+    let settings = std::fs::read_to_string(&file).expect("a file");
     std::fs::write(&file, settings.replace(TTL, "17s")).expect("a file");
     for (arguments, expected) in [(&["reconfigure"][..], 125), (&["reconfigure", "--yes"], 0)] {
         let (code, said, _) = run(&cluster, arguments).await;

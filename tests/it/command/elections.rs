@@ -7,7 +7,7 @@ use harness::{Cluster, promptly};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::{redlock, run};
+use super::{awaited_servers, redlock, run};
 
 /// Starts a command, and returns its first message.
 async fn first_message(cluster: &Cluster, options: &str) -> String {
@@ -20,7 +20,7 @@ async fn first_message(cluster: &Cluster, options: &str) -> String {
 
 #[tokio::test]
 async fn status_and_waiter_name_servers_that_cannot_elect() {
-    let cluster = Cluster::start(3).await;
+    let cluster = awaited_servers(3).await;
     let status = async || {
         let marker =
             async || cluster.servers[0].type_in::<BTreeMap<String, String>>("HGETALL redlock#node").await;

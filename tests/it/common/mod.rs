@@ -38,6 +38,15 @@ pub(crate) async fn connected(builder: RedlockBuilder) -> Redlock {
     promptly(builder.connect()).await.expect("a majority is reachable")
 }
 
+/// The time that a quorum has by default. After a quorum has replied, the other nodes have only 200 ms.
+pub(crate) const QUORUM_TIMEOUT: Duration = ms(2_500);
+
+/// For a test that needs the reply of each node, which a busy machine can delay. If one of three nodes lacks the key, that includes
+/// every extension and release.
+pub(crate) fn awaiting_all(builder: RedlockBuilder) -> RedlockBuilder {
+    builder.node_timeout(QUORUM_TIMEOUT)
+}
+
 /// A mutex with the key of a job, a permit or a gate in the default namespace, whose name `mutex` refuses.
 /// Its release notifies no waiter of that lock.
 pub(crate) fn reserved_mutex(redlock: &Redlock, name: &str) -> Mutex {
@@ -62,6 +71,12 @@ pub(crate) async fn released(guard: Guard) -> Result<(), ReleaseError> {
     promptly(guard.release()).await
 }
 
+/// For the release of a lock that may have only a bare majority of the keys, as after contention. One slow node leaves it unconfirmed.
+#[track_caller]
+pub(crate) fn assert_was_not_lost(release: &Result<(), ReleaseError>) {
+    assert!(matches!(release, Ok(()) | Err(ReleaseError::NotConfirmed(_))), "{release:?}");
+}
+
 /// Waits until all nodes can vote for a client.
 pub(crate) async fn all_vote(redlock: &Redlock) {
     until("all nodes can vote", async || {
@@ -69,6 +84,13 @@ pub(crate) async fn all_vote(redlock: &Redlock) {
         diagnosis.voting() == diagnosis.nodes().len()
     })
     .await;
+}
+
+/// Lets all nodes vote for fenced locks. One `bootstrap` leaves out a node that is slow, or still connecting.
+pub(crate) async fn bootstrap_all(redlock: &Redlock) {
+    let all_vote = |report: Report| report.nodes().iter().all(|node| node.in_words().starts_with("can vote"));
+    let bootstrap = async || promptly(redlock.bootstrap()).await.is_ok_and(all_vote);
+    until("a bootstrap of all nodes", bootstrap).await;
 }
 
 /// Returns the report of an acquire call that finds no majority.
@@ -81,7 +103,7 @@ pub(crate) async fn without_quorum(mutex: Mutex) -> Report {
 
 /// Waits until the client has reconnected, and can acquire a lock.
 pub(crate) async fn works_again(redlock: &Redlock, cluster: &Cluster) {
-    released(in_the_end(redlock.mutex("afterwards")).await).await.expect("the lock was held");
+    assert_was_not_lost(&released(in_the_end(redlock.mutex("afterwards")).await).await);
     cluster.assert_nothing_left().await;
 }
 

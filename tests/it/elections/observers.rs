@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::leadership::{LEASE, RENEW_DEADLINE, candidate, cut_off, elected, looking};
 use crate::common::backend::{Backend, Nodes, on_both};
-use crate::common::{HOUR, connected, ms, secs};
+use crate::common::{HOUR, bootstrap_all, connected, ms, secs};
 
 on_both!(followers_see_each_change_within_milliseconds);
 
@@ -76,7 +76,7 @@ async fn followers_see_each_change_within_milliseconds(backend: Backend) {
     let (a, b, reader) =
         tokio::join!(connected(builder()), connected(builder()), connected(builder().read_only()));
     // Otherwise, the first election of the namespace would wait for an hour.
-    a.bootstrap().await.expect("all nodes run");
+    bootstrap_all(&a).await;
     let start = Instant::now();
     hand_over(&a, &b, &reader, HOUR).await;
     assert!(backend == Backend::Redis || start.elapsed() < ms(30), "{:?}", start.elapsed());

@@ -5,7 +5,7 @@ use redlock_quorum::testing::MemoryNodes;
 use redlock_quorum::{AcquireError, AnyLock, Redlock, RedlockBuilder};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{MINUTE, connected, ms, reset_stats, secs};
+use crate::common::{MINUTE, bootstrap_all, connected, ms, reset_stats, secs};
 
 async fn used_nodes(count: usize) -> MemoryNodes {
     let nodes = MemoryNodes::like_production(count, 1);
@@ -115,7 +115,7 @@ async fn waiting_fenced_writer_blocks_no_reader_or_old_writer() {
 #[tokio::test]
 async fn campaign_that_waits_for_reconfigure_sends_few_commands() {
     let cluster = Cluster::start(3).await;
-    cluster.redlock().await.bootstrap().await.expect("all servers run");
+    bootstrap_all(&cluster.redlock().await).await;
     let client = connected(cluster.builder().max_ttl(LONG_TTL * 2).wait_for_reconfigure()).await;
     client.election("e").try_campaign().await.unless_held().expect_err("other settings");
     let start = Instant::now();

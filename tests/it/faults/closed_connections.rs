@@ -7,7 +7,7 @@ use harness::{Cluster, UnlessHeld, over, promptly, until};
 use redlock_quorum::{AcquireError, AnyLock, Once, Tried};
 use tokio::runtime::Runtime;
 
-use crate::common::{all_vote, connected, new_runtime, proxies_before, tried};
+use crate::common::{all_vote, bootstrap_all, connected, new_runtime, proxies_before, tried};
 
 #[test]
 fn first_try_after_a_thaw_gets_each_kind_of_lock() {
@@ -16,7 +16,7 @@ fn first_try_after_a_thaw_gets_each_kind_of_lock() {
     for nodes in [1, 3] {
         let cluster = servers.block_on(Cluster::start(nodes));
         let redlock = function.block_on(cluster.redlock());
-        function.block_on(redlock.bootstrap()).expect("all nodes reply");
+        function.block_on(bootstrap_all(&redlock));
         let locks: [AnyLock; 6] = [
             redlock.mutex("a").into(),
             redlock.fenced_mutex("b").into(),

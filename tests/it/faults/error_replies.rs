@@ -11,7 +11,7 @@ use harness::{
 };
 use redlock_quorum::{AcquireError, Redlock, RedlockBuilder};
 
-use crate::common::{all_vote, connected, type_into, until_all_grant};
+use crate::common::{all_vote, awaiting_all, connected, type_into, until_all_grant};
 
 const KEY: &str = "redlock:job";
 
@@ -45,7 +45,7 @@ const NO_REPLICAS: Trouble = Trouble {
 #[tokio::test]
 async fn server_that_refuses_writes_is_a_missing_vote_and_recovers() {
     let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(awaiting_all(cluster.builder())).await;
     for trouble in [OUT_OF_MEMORY, NO_REPLICAS] {
         is_a_missing_vote(&cluster, &redlock, &trouble).await;
     }
@@ -140,7 +140,7 @@ pub(super) fn as_default_user(cluster: &Cluster) -> RedlockBuilder {
 #[tokio::test]
 async fn held_lock_on_servers_out_of_memory_can_be_extended() {
     let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(awaiting_all(cluster.builder())).await;
     all_vote(&redlock).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
     type_into(&cluster.servers, OUT_OF_MEMORY.begin).await;
@@ -159,7 +159,7 @@ async fn held_lock_on_servers_out_of_memory_can_be_extended() {
 #[tokio::test]
 async fn key_of_another_type_is_a_foreign_lock_and_not_deleted() {
     let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(awaiting_all(cluster.builder())).await;
     all_vote(&redlock).await;
     type_into(&cluster.servers[..1], WRONG_TYPE.begin).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("two of three nodes are sufficient");
@@ -189,7 +189,7 @@ async fn key_of_another_type_is_a_foreign_lock_and_not_deleted() {
 #[tokio::test]
 async fn server_that_cannot_save_refuses_with_the_reason() {
     let cluster = Cluster::start_with(3, &["--enable-protected-configs", "yes"]).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(awaiting_all(cluster.builder())).await;
     for server in &cluster.servers[..2] {
         let nowhere = server.directory().join("gone");
         std::fs::create_dir(&nowhere).expect("a directory of the server's");
@@ -218,7 +218,7 @@ async fn server_that_cannot_save_refuses_with_the_reason() {
 #[tokio::test]
 async fn server_blocked_by_a_script_is_a_missing_vote() {
     let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(awaiting_all(cluster.builder())).await;
     all_vote(&redlock).await;
     type_into(&cluster.servers[..1], &["CONFIG SET busy-reply-threshold 10"]).await;
     let blocked = cluster.servers[0].port();
@@ -336,7 +336,7 @@ async fn release_on_a_server_loading_its_data_is_done_later() {
 #[tokio::test]
 async fn release_refused_by_a_server_is_repeated() {
     let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(awaiting_all(cluster.builder())).await;
     all_vote(&redlock).await;
     for trouble in [REPLICA, NO_REPLICAS] {
         let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");

@@ -5,7 +5,7 @@ use harness::proxy::{Direction, Proxy};
 use harness::{Cluster, UnlessHeld, over, promptly, until};
 use redlock_quorum::{AcquireError, AnyLock, Once, Redlock, Tried};
 
-use crate::common::{all_vote, connected, ms, proxies_before, released, tried};
+use crate::common::{all_vote, bootstrap_all, connected, ms, proxies_before, released, tried};
 
 async fn client_behind_proxies(cluster: &Cluster) -> (Redlock, Vec<Proxy>) {
     let proxies = proxies_before(cluster).await;
@@ -34,7 +34,7 @@ async fn try_on_forgotten_connections_gets_each_kind_of_lock() {
         join_all(kinds.map(async |kind| {
             let cluster = Cluster::start(nodes).await;
             let (redlock, proxies) = client_behind_proxies(&cluster).await;
-            redlock.bootstrap().await.expect("all nodes reply");
+            bootstrap_all(&redlock).await;
             forget(&proxies);
             let lock = kind(&redlock);
             let result = promptly(lock.try_run(async |_| ())).await;

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redlock_quorum::Renewal;
 
-use crate::common::{acquired, connected, in_the_end, released, until_key_on_nodes};
+use crate::common::{acquired, awaiting_all, connected, in_the_end, released, until_key_on_nodes};
 
 const KEY: &str = "redlock:job";
 
@@ -19,7 +19,7 @@ const KEY: &str = "redlock:job";
 async fn lock_that_loses_random_keys_is_repaired_by_extend() {
     let mut random = StdRng::seed_from_u64(seed());
     let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(awaiting_all(cluster.builder())).await;
     let guard = acquired(redlock.mutex("job").ttl(LONG_TTL).renewal(Renewal::Never)).await;
     until_key_on_nodes(&cluster, 3).await;
     let mut end = Moment::now();

@@ -21,7 +21,10 @@ use redlock_quorum::{
 };
 use tokio::time::sleep;
 
-use crate::common::{RELEASE_SCRIPT, acquired, counted_client, ms, reserved_mutex, reset_stats, type_into};
+use crate::common::{
+    RELEASE_SCRIPT, acquired, awaiting_all, connected, counted_client, ms, reserved_mutex, reset_stats,
+    type_into,
+};
 
 const NODES: usize = 3;
 
@@ -90,7 +93,7 @@ struct Scene<'a> {
 /// again.
 async fn outcome_of(cluster: &Cluster, point: Before, forgetful: usize) -> String {
     // Some points lie between two polls of a call, and the client's own thread would pass them meanwhile.
-    let mine = cluster.builder().own_thread(false).connect().await.expect("all nodes are reachable");
+    let mine = connected(awaiting_all(cluster.builder()).own_thread(false)).await;
     let scene = Scene { cluster, forgetful, mine, other: cluster.redlock().await };
     reset_stats(cluster).await;
     let outcome = scene.play(point).await;

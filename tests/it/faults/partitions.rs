@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::backend::{Backend, Nodes, on_both};
 use crate::common::{
-    acquired, all_vote, connected, in_the_end, ms, proxies_before, released, secs, type_into,
+    acquired, all_vote, awaiting_all, connected, in_the_end, ms, proxies_before, released, secs, type_into,
     until_all_grant, until_key_on_nodes,
 };
 
@@ -131,7 +131,7 @@ async fn assert_late_sets_leave(max_keys: usize, settings: fn(RedlockBuilder) ->
     let cluster = Cluster::start(3).await;
     let proxies = proxies_before(&cluster).await;
     let ours = connected(settings(over(proxies.iter().map(Proxy::address)))).await;
-    let theirs = cluster.redlock().await;
+    let theirs = connected(awaiting_all(cluster.builder())).await;
     // A node that is still connecting would get no `SET`.
     all_vote(&ours).await;
     proxies.iter().for_each(Proxy::strand);

@@ -79,8 +79,8 @@ async fn release_without_a_connection_is_sent_after_reconnecting() {
 
 /// Whether the client has closed its connection to the node.
 async fn is_cut_off(guard: &Guard, node: usize) -> bool {
-    promptly(guard.extend(LONG_TTL)).await.expect("a majority confirms");
-    guard.last_report().nodes()[node].in_words().starts_with("not connected")
+    promptly(guard.extend(LONG_TTL)).await.is_ok()
+        && guard.last_report().nodes()[node].in_words().starts_with("not connected")
 }
 
 /// Guarantee: Complete roll-back

@@ -9,12 +9,12 @@ use harness::judge::{Hold, assert_no_violation};
 use harness::load::Witness;
 use harness::{Cluster, PROMPT, UnlessHeld, promptly, soon};
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, Guard, Redlock, ReleaseError};
+use redlock_quorum::{AcquireError, Guard, Redlock};
 use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ms, slow_nodes};
+use crate::common::{assert_was_not_lost, ms, slow_nodes};
 
 const ROUNDS: usize = 20;
 
@@ -35,9 +35,7 @@ async fn one_gets_it(clients: &[Redlock], resource: &str) {
     let guards = all_try(clients, resource).await;
     assert_eq!(guards.len(), 1, "of {} in {resource}", clients.len());
     for guard in guards {
-        // With a bare majority of the keys, a release waits only 0.25 s for the last server.
-        let release = promptly(guard.release()).await;
-        assert!(matches!(release, Ok(()) | Err(ReleaseError::NotConfirmed(_))), "{release:?}");
+        assert_was_not_lost(&promptly(guard.release()).await);
     }
 }
 
@@ -91,7 +89,7 @@ async fn five_or_thirty_two_clients_take_turns_and_lose_no_increment() {
                     let witness = Witness::of(&guard, "job", &format!("client {number}"));
                     tokio::join!(increment_slowly(&counter), sleep(ms(1)));
                     holds.push(witness.ends());
-                    guard.release().await.expect("the lock was held until the release");
+                    assert_was_not_lost(&guard.release().await);
                 }
                 holds
             })

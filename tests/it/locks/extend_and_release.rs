@@ -11,7 +11,7 @@ use redlock_quorum::{AnyLock, ExtendError, Guard, Redlock, ReleaseError, Renewal
 use tokio::time::sleep;
 
 use crate::common::backend::{Backend, Fault, Nodes, on_both};
-use crate::common::{HOUR, acquired, connected, ms, released, secs};
+use crate::common::{HOUR, acquired, awaiting_all, connected, ms, released, secs};
 
 on_both!(
     extend_never_shortens_a_lock_and_respects_max_ttl,
@@ -163,7 +163,7 @@ impl Scene {
 
     /// Connects a new client for each row, so that no state is left from the previous one.
     async fn client(&self) -> Redlock {
-        connected(self.cluster.builder()).await
+        connected(awaiting_all(self.cluster.builder())).await
     }
 
     /// Acquires the lock on all nodes.
@@ -345,7 +345,9 @@ async fn extend_never_shortens_a_lock_and_respects_max_ttl(backend: Backend) {
 
 async fn extend_without_a_majority_leaves_the_validity_unchanged(backend: Backend) {
     let mut nodes = backend.start(3).await;
-    let guard = acquired(connected(nodes.builder().ttl(LONG_TTL).max_ttl(LONG_TTL)).await.mutex("a")).await;
+    // A node that connects late would start a renewal.
+    let builder = nodes.builder().ttl(LONG_TTL).max_ttl(LONG_TTL).renewal(Renewal::Never);
+    let guard = nodes.acquired_on_all(connected(builder).await.mutex("a")).await;
     // So that a new validity would be longer.
     sleep(ms(10)).await;
     let before = guard.remaining();

@@ -12,7 +12,7 @@ use redlock_quorum::{
     FencedGuard, FencedMutex, FencingToken, Redlock, RedlockBuilder, Renewal, RestartProtection, WaitBy,
 };
 
-use crate::common::{all_vote, connected, counted_client};
+use crate::common::{all_vote, bootstrap_all, connected, counted_client};
 
 /// The ttl of all locks, and the `max_ttl`.
 pub(super) const TTL: Duration = SHORT_TTL;
@@ -29,9 +29,8 @@ pub(super) fn unrenewed(builder: RedlockBuilder) -> RedlockBuilder {
 
 pub(super) async fn client(cluster: &Cluster) -> PausableClient {
     let redlock = promptly(PausableClient::connect(unrenewed(cluster.builder()))).await;
-    // `bootstrap` also succeeds without a node that is still connecting.
     all_vote(&redlock).await;
-    promptly(redlock.bootstrap()).await.expect("no lock is held, and all nodes are reachable");
+    bootstrap_all(&redlock).await;
     redlock
 }
 
@@ -59,7 +58,7 @@ async fn extra_lengthy_fenced_lock_survives_a_rolling_restart_with_its_token() {
     let builder = cluster.builder().ttl(SHORT_TTL).max_ttl(SHORT_TTL);
     let redlock = connected(builder.clone()).await;
     all_vote(&redlock).await;
-    promptly(redlock.bootstrap()).await.expect("all nodes are reachable");
+    bootstrap_all(&redlock).await;
     let rival = connected(builder).await;
     let guard = promptly(redlock.fenced_mutex("job").acquire()).await.expect("free");
     let fence = guard.fencing_token();
@@ -104,7 +103,7 @@ async fn tokens_increase_after_all_nodes_lost_their_data() {
 async fn lengthy_lock_after_total_data_loss_waits_and_has_a_larger_token() {
     let mut cluster = Cluster::start(3).await;
     let redlock = connected(strict(&cluster)).await;
-    promptly(redlock.bootstrap()).await.expect("no lock is held");
+    bootstrap_all(&redlock).await;
     let mut last = FencingToken::default();
     for how in ["FLUSHALL", "restart"] {
         let guard = promptly(redlock.fenced_mutex("job").acquire()).await.expect("free");
@@ -222,7 +221,7 @@ async fn extra_lengthy_tokens_increase_while_nodes_lose_their_data_in_turn() {
 /// A client whose locks do not expire during a test.
 async fn patient_client(cluster: &Cluster) -> PausableClient {
     let redlock = counted_client(cluster.builder().renewal(Renewal::Never)).await;
-    promptly(redlock.bootstrap()).await.expect("no lock is held, and all nodes are reachable");
+    bootstrap_all(&redlock).await;
     redlock
 }
 
@@ -345,7 +344,7 @@ async fn jumping_server_clocks_never_repeat_a_fencing_token() {
     let connect = async || {
         let builder = over(addresses.clone()).ttl(TTL).max_ttl(TTL).renewal(Renewal::Never);
         let redlock = connected(builder).await;
-        promptly(redlock.bootstrap()).await.expect("no lock is held");
+        bootstrap_all(&redlock).await;
         redlock
     };
     let (begin, length) = (Instant::now(), Duration::from_secs(8));

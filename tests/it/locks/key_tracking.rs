@@ -2,13 +2,13 @@
 //!
 //! The ttl is an hour, so the next renewal is twenty minutes away. What the holder learns within seconds comes from the servers.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::future::join_all;
 use harness::{Cluster, FOREIGN, LONG_TTL, Server, promptly, until};
 use redlock_quorum::{ExtendError, Guard, LossCause, Redlock, ReleaseError, Renewal};
 
-use crate::common::{HOUR, all_executed};
+use crate::common::{HOUR, all_executed, awaiting_all, connected, ms};
 
 const KEY: &str = "redlock:job";
 
@@ -20,8 +20,7 @@ struct Scene {
 impl Scene {
     async fn over(nodes: usize) -> Self {
         let cluster = Cluster::start(nodes).await;
-        let redlock =
-            cluster.builder().ttl(HOUR).max_ttl(HOUR).connect().await.expect("all nodes are reachable");
+        let redlock = connected(awaiting_all(cluster.builder()).ttl(HOUR).max_ttl(HOUR)).await;
         // Not `all_vote`, because `diagnose` sends `CLIENT CACHING`, which a test counts.
         all_executed(&redlock).await;
         Scene { cluster, redlock }
@@ -238,24 +237,24 @@ async fn constant_changes_cause_few_checks_and_hide_no_loss() {
 
 #[tokio::test]
 async fn lock_held_briefly_is_not_tracked() {
-    let scene = Scene::over(3).await;
-    // On a busy machine, some locks are held for longer than the 50 ms after which a client tracks them.
-    let mut held_long = 0;
-    for _ in 0..20 {
+    let scene = Scene::over(1).await;
+    let caching = async || scene.cluster.servers[0].calls("client|caching").await;
+    let mut brief = 0;
+    until("ten brief locks", async || {
         let mutex = scene.redlock.mutex("job").ttl(LONG_TTL);
-        let began = Instant::now();
+        let (before, began) = (caching().await, Instant::now());
         let guard = promptly(mutex.acquire()).await.expect("free");
         // Wait for a round trip. A client that tracks the key at once has done so by then.
-        promptly(mutex.inspect()).await.expect("all nodes answer");
+        promptly(mutex.inspect()).await.expect("the node answers");
         promptly(guard.release()).await.expect("the lock was held");
-        held_long += u64::from(began.elapsed() >= Duration::from_millis(50));
-    }
-    // There is one call when the client connects.
-    let caching = scene.cluster.servers[0].calls("client|caching").await;
-    assert!(
-        caching <= 1 + held_long,
-        "{caching} questions for 20 locks, of which {held_long} were held for long"
-    );
+        // On a busy machine, some locks are held for longer than the 50 ms after which a client tracks them.
+        if began.elapsed() < ms(50) {
+            assert_eq!(caching().await, before);
+            brief += 1;
+        }
+        brief == 10
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -4,6 +4,8 @@
 use harness::{Cluster, FOREIGN, SHORT_WAIT, UnlessHeld, promptly};
 use redlock_quorum::{AcquireError, Redlock};
 
+use crate::common::{awaiting_all, connected};
+
 /// Guarantee: Failed nodes
 #[tokio::test]
 async fn lock_needs_a_free_majority_of_the_nodes() {
@@ -18,7 +20,7 @@ async fn lock_needs_a_free_majority_of_the_nodes() {
 
 async fn over_the_first(nodes: usize, cluster: &Cluster) -> Redlock {
     let addresses = cluster.addresses().into_iter().take(nodes);
-    harness::over(addresses).connect().await.expect("all nodes are reachable")
+    connected(awaiting_all(harness::over(addresses))).await
 }
 
 /// Each bit of the mask says whether a node is taken.
@@ -68,7 +70,7 @@ async fn split_vote_has_no_holder_and_try_acquire_returns() {
 #[tokio::test]
 async fn waiter_acquires_when_a_majority_becomes_free() {
     let cluster = Cluster::start(3).await;
-    let redlock = cluster.redlock().await;
+    let redlock = connected(awaiting_all(cluster.builder())).await;
     cluster.take([0, 1], "redlock:waited-for").await;
 
     let short_wait = redlock.mutex("waited-for").acquire_timeout(SHORT_WAIT);

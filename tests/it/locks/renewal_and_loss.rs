@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use harness::{memory_nodes, promptly, soon, until};
+use harness::{memory_nodes, promptly, soon, until, until_all_have_answered};
 use redlock_quorum::{ExtendError, ReleaseError, Renewal};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -73,6 +73,7 @@ async fn deleted_lock_is_lost_and_not_restored(backend: Backend) {
         assert!(guard.remaining().is_zero(), "the lock is valid although a majority has no key");
         nodes.assert_nothing_left().await;
         let next = tried(theirs.mutex("a")).await.expect("free");
+        until_all_have_answered(&next).await;
         assert!(matches!(released(guard).await, Err(ReleaseError::TakenOver(_))));
         released(next).await.expect("the lock was held");
     }

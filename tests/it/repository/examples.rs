@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
 
-use crate::common::only_test;
+use crate::common::{bootstrap_all, only_test};
 
 #[test]
 #[ignore = "a child process of other tests"]
@@ -88,7 +88,7 @@ impl Replica {
 #[tokio::test]
 async fn leader_steps_down_on_sigterm_and_the_follower_takes_over() {
     let mut cluster = Cluster::start(3).await;
-    promptly(cluster.redlock().await.bootstrap()).await.expect("all nodes run");
+    bootstrap_all(&cluster.redlock().await).await;
     cluster.servers.iter_mut().for_each(|server| server.pause());
     let mut first = Replica::start(&cluster).await;
     first.responds("/ready", "200 OK").await;

@@ -14,6 +14,8 @@ use redlock_quorum::{
     AcquireError, ConnectError, Guard, NodeConfig, Redlock, RedlockBuilder, ReleaseError, RestartProtection,
 };
 
+use crate::common::awaiting_all;
+
 /// Long enough that no lock expires during a test.
 const TTL: Duration = Duration::from_secs(100);
 
@@ -71,7 +73,7 @@ fn reasons(error: &ConnectError) -> Vec<String> {
     }
 }
 
-/// Uses a lock in every way: acquire, exclude, inspect, extend, repair, renew, release.
+/// Uses a lock in every way: acquire, exclude, inspect, extend, repair, renew, release. The repair needs [`awaiting_all`].
 async fn use_lock_in_every_way(redlock: &Redlock, cluster: &Cluster) {
     let mutex = redlock.mutex("a").metadata("here");
     let guard = mutex.acquire().await.expect("a free lock");
@@ -110,7 +112,7 @@ async fn healed(guard: &Guard, server: &Server) {
 #[tokio::test]
 async fn documented_rights_are_sufficient() {
     let cluster = three_servers().await;
-    let redlock = as_locks(&cluster).connect().await.expect("a majority");
+    let redlock = awaiting_all(as_locks(&cluster)).connect().await.expect("a majority");
     use_lock_in_every_way(&redlock, &cluster).await;
     for server in &cluster.servers {
         let refused: Vec<redis::Value> = server.type_in("ACL LOG").await;
@@ -160,7 +162,7 @@ async fn lengthy_client_without_optional_rights_works() {
         // Without `INFO`, restart protection takes each server for a new one.
         let builder =
             if fewer.contains("info") { unprotected(as_locks(&cluster)) } else { as_locks(&cluster) };
-        let redlock = builder.connect().await.expect(fewer);
+        let redlock = awaiting_all(builder).connect().await.expect(fewer);
         use_lock_in_every_way(&redlock, &cluster).await;
     }
 }
@@ -169,7 +171,7 @@ async fn lengthy_client_without_optional_rights_works() {
 #[tokio::test]
 async fn client_without_eval_works_with_preloaded_scripts() {
     let cluster = without(3, "eval script|load").await;
-    let redlock = as_locks(&cluster).connect().await.expect("a majority");
+    let redlock = awaiting_all(as_locks(&cluster)).connect().await.expect("a majority");
     let error = redlock.mutex("a").inspect().await.expect_err("no scripts");
     assert!(format!("{error:#}").contains("NOSCRIPT"), "{error:#}");
     over(cluster.addresses()).connect().await.expect("a majority");
@@ -431,7 +433,8 @@ async fn unix_socket_can_be_a_node() {
     for login in ["", "?user=locks&pass=first-secret"] {
         let addresses = cluster.servers.iter().map(Server::socket);
         let addresses = addresses.map(|socket| format!("redis+unix://{}{login}", socket.display()));
-        let redlock = over(addresses).ttl(TTL).max_ttl(TTL).connect().await.expect("a majority");
+        let redlock =
+            awaiting_all(over(addresses)).ttl(TTL).max_ttl(TTL).connect().await.expect("a majority");
         use_lock_in_every_way(&redlock, &cluster).await;
     }
 }

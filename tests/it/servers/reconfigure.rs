@@ -244,7 +244,8 @@ async fn servers_changed_two_at_a_time_allow_two_holders() {
     let old = Deployment::start(&cluster, "A B C", SHORT_TTL).await;
     for list in ["A B D", "A B C D E"] {
         let new = Deployment::start(&cluster, list, SHORT_TTL).await;
-        assert!(!old.excludes(&new, &cluster).await, "{list}");
+        // The second try needs each of the free servers, and fails if one is slow.
+        until(&format!("two holders with {list}"), async || !old.excludes(&new, &cluster).await).await;
     }
 }
 

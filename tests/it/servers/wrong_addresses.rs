@@ -4,7 +4,7 @@ use harness::sentinels::Sentinel;
 use harness::{Cluster, LONG_TTL, PROMPT, SHORT_WAIT, Server, promptly, until, until_all_have_answered};
 use redlock_quorum::{AcquireError, ConnectError, Redlock, RestartProtection};
 
-use crate::common::{acquired, released, without_quorum};
+use crate::common::{acquired, awaiting_all, released, without_quorum};
 
 /// The nodes that can never vote, and the reasons.
 async fn unfit(connecting: impl Future<Output = Result<Redlock, ConnectError>>) -> Vec<(String, String)> {
@@ -43,7 +43,7 @@ async fn server_with_two_addresses_is_not_two_new_servers() {
     let cluster = Cluster::start_new(2, &[]).await;
     let [first, second] = &cluster.servers[..] else { unreachable!("two servers") };
     let names = [first.address(), second.address(), format!("localhost:{}", second.port())];
-    let builder = harness::over(names).restart_protection(RestartProtection::Strict);
+    let builder = awaiting_all(harness::over(names)).restart_protection(RestartProtection::Strict);
     let redlock = builder.connect_lazy().expect("valid settings");
     let refused = promptly(redlock.mutex("job").acquire_timeout(SHORT_WAIT).acquire()).await;
     let Err(AcquireError::NotReady { ready_in, .. }) = refused else { panic!("{refused:?}") };

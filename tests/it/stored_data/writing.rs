@@ -12,7 +12,7 @@ use harness::{LONG_TTL, PROMPT, Server, over, promptly, unprotected, until};
 use redlock_quorum::{Once, Redlock, RestartProtection};
 
 use super::{fingerprint, since_1970};
-use crate::common::{HOUR, acquired, connected, ms, secs};
+use crate::common::{HOUR, acquired, awaiting_all, bootstrap_all, connected, ms, secs};
 
 /// Replaces a word that differs from run to run with the name of its kind.
 fn placeholder(word: &str) -> &str {
@@ -87,7 +87,7 @@ async fn assert_stored(servers: &[Server], expected: &str) {
 
 /// The servers are empty, so that the snapshots show only what clients write.
 async fn client(nodes: impl IntoIterator<Item = String>) -> Redlock {
-    connected(unprotected(over(nodes)).holder("host/1")).await
+    connected(awaiting_all(unprotected(over(nodes))).holder("host/1")).await
 }
 
 #[tokio::test]
@@ -126,10 +126,7 @@ async fn waiting_servers_write_their_snapshot() {
     let servers = join_all([(); 3].map(|()| Server::start_new(&[]))).await;
     let addresses = || servers.iter().map(Server::address);
     let former = connected(unprotected(over(addresses())).max_ttl(2 * LONG_TTL)).await;
-    promptly(former.bootstrap()).await.expect("a new namespace");
-    for server in &servers {
-        until("a marker", async || server.type_in("HEXISTS redlock#node process").await).await;
-    }
+    bootstrap_all(&former).await;
     let redlock = client(addresses()).await;
     promptly(redlock.reconfigure()).await.expect("all servers run");
     let witness = "redlock#witness (string, expires) 0 0 <32 hex>\n";
@@ -154,7 +151,7 @@ async fn cluster_clients_write_their_snapshots() {
     join_all(snapshots.map(async |(options, expected)| {
         let cluster = RedisCluster::start_unused(3, HOUR).await;
         let redlock = client([cluster.address() + options]).await;
-        promptly(redlock.bootstrap()).await.expect("a new namespace");
+        bootstrap_all(&redlock).await;
         let _guard = acquired(redlock.mutex("mutex")).await;
         assert_stored(&cluster.masters, expected).await;
     }))
