@@ -15,8 +15,8 @@ use tokio::runtime::Handle;
 const NODES: usize = 3;
 const WARM_UP: usize = 2_000;
 
-/// The numbers of locks after which the heap is measured, until it has not grown. Each is at least twice the one before, so that a
-/// leak into a `Vec` or a map, which double their capacity, shows each time.
+/// The numbers of locks after which the test measures the heap. A `Vec` or a map grows by doubling its capacity, so each number is at
+/// least twice the one before: otherwise, a measurement could miss a leak into one of them.
 const TOTALS: [usize; 3] = [10_000, 20_000, 40_000];
 
 /// The number of simultaneous calls. On a busy machine, thousands of single calls one after the other would take minutes.
@@ -30,8 +30,8 @@ fn heap_bytes() -> usize {
     stats.bytes_allocated - stats.bytes_deallocated
 }
 
-/// If a server stalls for 0.1 s, the queues of the connections grow by about 80 KB, and keep that capacity. That can happen at any time,
-/// but not again and again. A leak of one pointer for each lock shows in every measurement.
+/// If a server stalls for 0.1 s, the queues of the connections grow by about 80 KB, and keep that capacity. That growth is bounded, while
+/// a leak of one pointer for each lock shows in every measurement. So the test passes at the first measurement with less growth than that leak.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lengthy_client_after_ten_thousand_locks_uses_no_more_memory() {
     let _alone = alone_in_process().await;

@@ -38,11 +38,11 @@ pub(crate) async fn connected(builder: RedlockBuilder) -> Redlock {
     promptly(builder.connect()).await.expect("a majority is reachable")
 }
 
-/// The time that a quorum has by default. After a quorum has replied, the other nodes have only 200 ms.
+/// The longest time that a call waits for a quorum by default.
 pub(crate) const QUORUM_TIMEOUT: Duration = ms(2_500);
 
-/// For a test that needs the reply of each node, which a busy machine can delay. If one of three nodes lacks the key, that includes
-/// every extension and release.
+/// For a test that needs the reply of each node. By default, a node has only 200 ms after a quorum has replied, which a busy machine can
+/// exceed. If one of three nodes lacks the key, each extension and release needs the replies of both others.
 pub(crate) fn awaiting_all(builder: RedlockBuilder) -> RedlockBuilder {
     builder.node_timeout(QUORUM_TIMEOUT)
 }
@@ -73,7 +73,7 @@ pub(crate) async fn released(guard: Guard) -> Result<(), ReleaseError> {
 
 /// For the release of a lock that may have only a bare majority of the keys, as after contention. One slow node leaves it unconfirmed.
 #[track_caller]
-pub(crate) fn assert_was_not_lost(release: &Result<(), ReleaseError>) {
+pub(crate) fn assert_reports_no_loss(release: &Result<(), ReleaseError>) {
     assert!(matches!(release, Ok(()) | Err(ReleaseError::NotConfirmed(_))), "{release:?}");
 }
 
@@ -103,7 +103,7 @@ pub(crate) async fn without_quorum(mutex: Mutex) -> Report {
 
 /// Waits until the client has reconnected, and can acquire a lock.
 pub(crate) async fn works_again(redlock: &Redlock, cluster: &Cluster) {
-    assert_was_not_lost(&released(in_the_end(redlock.mutex("afterwards")).await).await);
+    assert_reports_no_loss(&released(in_the_end(redlock.mutex("afterwards")).await).await);
     cluster.assert_nothing_left().await;
 }
 

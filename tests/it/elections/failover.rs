@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::leadership::{candidate, elected, looking};
-use crate::common::{all_vote, assert_was_not_lost, ms, only_test, proxies_before};
+use crate::common::{all_vote, assert_reports_no_loss, ms, only_test, proxies_before};
 
 const LEASE: Duration = SHORT_TTL;
 
@@ -84,7 +84,7 @@ async fn fifty_candidates_have_one_leader_at_a_time() {
                 let leadership = elected(&election).await;
                 let is_over = elections.fetch_add(1, Ordering::SeqCst) >= HAND_OVERS;
                 chronicle.write(&leadership, &name, ms(if is_over { 1 } else { 20 })).await;
-                assert_was_not_lost(&leadership.resign().await);
+                assert_reports_no_loss(&leadership.resign().await);
                 if is_over {
                     return;
                 }

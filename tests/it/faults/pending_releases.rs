@@ -77,7 +77,7 @@ async fn release_without_a_connection_is_sent_after_reconnecting() {
     cluster.assert_nothing_left().await;
 }
 
-/// Whether the client has closed its connection to the node.
+/// Whether the client has closed its connection to the node. Also `false` if a slow server has missed the extension.
 async fn is_cut_off(guard: &Guard, node: usize) -> bool {
     promptly(guard.extend(LONG_TTL)).await.is_ok()
         && guard.last_report().nodes()[node].in_words().starts_with("not connected")

@@ -14,7 +14,7 @@ use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{assert_was_not_lost, ms, slow_nodes};
+use crate::common::{assert_reports_no_loss, ms, slow_nodes};
 
 const ROUNDS: usize = 20;
 
@@ -35,7 +35,7 @@ async fn one_gets_it(clients: &[Redlock], resource: &str) {
     let guards = all_try(clients, resource).await;
     assert_eq!(guards.len(), 1, "of {} in {resource}", clients.len());
     for guard in guards {
-        assert_was_not_lost(&promptly(guard.release()).await);
+        assert_reports_no_loss(&promptly(guard.release()).await);
     }
 }
 
@@ -89,7 +89,7 @@ async fn five_or_thirty_two_clients_take_turns_and_lose_no_increment() {
                     let witness = Witness::of(&guard, "job", &format!("client {number}"));
                     tokio::join!(increment_slowly(&counter), sleep(ms(1)));
                     holds.push(witness.ends());
-                    assert_was_not_lost(&guard.release().await);
+                    assert_reports_no_loss(&guard.release().await);
                 }
                 holds
             })

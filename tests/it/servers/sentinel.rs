@@ -26,11 +26,9 @@ use crate::repository::tidy::read;
 /// The ttl and the `max_ttl` of locks that a failover must end. A test that must keep a lock uses [`SHORT_TTL`].
 const TTL: Duration = Duration::from_secs(1);
 
-/// The Sentinels replace a master that does not answer for this time.
+/// The Sentinels replace a master that does not answer for this time. A stall of the machine can last as long, so a test in which no
+/// master fails uses [`PROMPT`].
 const DOWN_AFTER: Duration = Duration::from_millis(500);
-
-/// For a test in which no master fails. With [`DOWN_AFTER`], a stall of the machine would start a failover.
-const DOWN_AFTER_DEFAULT: Duration = Duration::from_secs(30);
 
 /// A new master is not used for this time, because not all clients have noticed the failover.
 const SETTLED: Duration = Duration::from_secs(2);
@@ -128,7 +126,7 @@ async fn lock_moves_once(mut watched: Watched, replace_master: impl AsyncFnOnce(
 /// Guarantee: Failover with Sentinel
 #[tokio::test]
 async fn planned_failover_never_has_two_holders() {
-    let watched = Watched::start(1, DOWN_AFTER_DEFAULT).await;
+    let watched = Watched::start(1, PROMPT).await;
     lock_moves_once(watched, async |watched| watched.fail_over().await).await;
 }
 
@@ -138,7 +136,7 @@ async fn planned_failover_never_has_two_holders() {
 #[tokio::test]
 async fn lengthy_master_that_is_promoted_again_cannot_vote_at_once() {
     const TTL: Duration = SHORT_TTL;
-    let watched = Watched::start(1, DOWN_AFTER_DEFAULT).await;
+    let watched = Watched::start(1, PROMPT).await;
     let connect = async || {
         let connected = async || builder(watched.address()).ttl(TTL).max_ttl(TTL).connect().await;
         until("a connection", async || connected().await.is_ok()).await;
@@ -165,7 +163,7 @@ async fn lengthy_master_that_is_promoted_again_cannot_vote_at_once() {
 /// The former master would still grant locks.
 #[tokio::test]
 async fn client_paused_during_a_failover_cannot_use_the_former_master() {
-    let watched = Watched::start(1, DOWN_AFTER_DEFAULT).await;
+    let watched = Watched::start(1, PROMPT).await;
     let newcomer = connect(watched.address()).await;
     let paused = PausableClient::connect(builder(watched.address())).await;
     paused.pause().await;
@@ -355,7 +353,7 @@ async fn lengthy_master_that_a_minority_has_promoted_is_not_used() {
 /// The other Sentinels could have promoted another server.
 #[tokio::test]
 async fn sentinel_without_a_majority_is_not_trusted() {
-    let watched = Watched::start(3, DOWN_AFTER_DEFAULT).await;
+    let watched = Watched::start(3, PROMPT).await;
     // The client finds the other Sentinels.
     let redlock = connect(address(&watched.sentinels[..1])).await;
     let guard = promptly(redlock.mutex("job").acquire()).await.expect("free");
@@ -468,7 +466,7 @@ async fn documented_sentinel_user_can_lock_but_not_remove_the_master() {
 
 #[tokio::test]
 async fn sentinel_user_may_be_forbidden_to_ask_for_other_sentinels() {
-    let watched = Watched::start(3, DOWN_AFTER_DEFAULT).await;
+    let watched = Watched::start(3, PROMPT).await;
     for sentinel in &watched.sentinels {
         let rights = "on >guard +sentinel|myid +sentinel|master";
         sentinel.type_in::<()>(&format!("ACL SETUSER client {rights}")).await.expect("an operator");
@@ -481,7 +479,7 @@ async fn sentinel_user_may_be_forbidden_to_ask_for_other_sentinels() {
 
 #[tokio::test]
 async fn wrong_settings_are_reported_for_each_sentinel() {
-    let watched = Watched::start(1, DOWN_AFTER_DEFAULT).await;
+    let watched = Watched::start(1, PROMPT).await;
     let sentinel = watched.sentinels[0].address();
     for (address, expected) in [
         (watched.address().replace("guard", "other"), "wrong user name or password"),
