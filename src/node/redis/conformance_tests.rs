@@ -231,7 +231,13 @@ fn runtime() -> Runtime {
 fn play_all(runtime: &Runtime, server: &Server, time: &Time, traces: u32) -> Played {
     let rig = runtime.block_on(TestClients::of(server, time));
     let played = RefCell::default();
-    random::check(traces, &trace(), |trace| runtime.block_on(rig.play(&trace, &mut played.borrow_mut())));
+    let play = |trace: &[TraceStep]| runtime.block_on(rig.play(trace, &mut played.borrow_mut()));
+    random::check(traces, &trace(), |trace| match time {
+        Time::Set(_) => play(&trace),
+        // The store runs a command at one moment, but a script reads the clock several times. If the server
+        // stalls in between, their expiry times differ. That is chance, while a real difference repeats.
+        Time::Runs => play(&trace).or_else(|_| play(&trace)),
+    });
     let played = played.into_inner();
     let version = runtime.block_on(rig.version());
     println!("{version}: {played:?}");
