@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::protocol::restart_check::{Identity, InfoReply, Promotion};
+use crate::protocol::voter::facts::ServerFacts;
+use crate::protocol::voter::wait::WaitCause;
 use crate::protocol::wire::{Refusal, Unknown};
-use crate::protocol::witness::Loss;
 
 /// The state of a node, for diagnostics.
 #[derive(Clone, Debug)]
@@ -39,17 +39,17 @@ impl Facts {
     }
 }
 
-/// What the [witness](crate::protocol::witness) of a node means for plain locks.
+/// What the [witness](crate::protocol::voter::witness) of a node means for plain locks.
 #[derive(Clone, Debug)]
 pub(crate) enum WitnessFacts {
     /// It delays no lock, or its state is unknown.
     Ready,
     Young {
         ready_in: Duration,
-        loss: Loss,
+        cause: WaitCause,
     },
     /// It is missing or outdated, and this client only reads. The wait begins when another one connects.
-    Unwritten(Loss),
+    Unwritten(WaitCause),
     Refused(Refusal),
 }
 
@@ -104,8 +104,8 @@ pub(crate) struct Peer {
     pub address: Option<Arc<str>>,
     /// The server is the only master of a Redis Cluster.
     pub is_only_master: bool,
-    /// The last reason why the node could not vote. It is kept when the node can vote again.
-    pub waits_because: Option<Arc<str>>,
+    /// The cause of the wait after this connect, which may be over.
+    pub wait_cause: WaitCause,
     pub durability: Durability,
     pub cannot_notify_because: Option<&'static str>,
     /// The handshake has shown no restriction of `EVAL` or `EVALSHA`.
@@ -114,7 +114,7 @@ pub(crate) struct Peer {
 
 /// What a server reports about itself, as `redis/info.rs` has parsed it. Missing fields are `None`.
 ///
-/// All strings are printable, except for the two ids: they must be the same in all clients.
+/// All strings are printable, except for the ids: they must be the same in all clients.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerInfo {
     /// Kind and version, such as `redis 7.0.15`.
@@ -125,35 +125,22 @@ pub(crate) struct ServerInfo {
     pub role: Option<String>,
     /// `standalone`, `cluster` or `sentinel`.
     pub mode: Option<String>,
-    /// Identifies the server process.
-    pub run_id: Option<String>,
-    /// Identifies the history of writes.
-    pub replication_id: Option<String>,
-    /// The history that this one continues, if the server was promoted, or has restarted with replicas.
-    pub former_replication_id: Option<String>,
-    /// `false` only if the server reports that this process has received nothing from a master.
-    pub may_have_replicated: bool,
-    /// The server has a replica, or has recently had one.
-    pub has_backlog: bool,
-    /// The time since the process started.
-    pub uptime: Option<Duration>,
+    pub facts: ServerFacts,
     /// What the server stores on disk, as text for users.
     pub persistence: Option<String>,
     /// What the server does when its memory is full.
     pub eviction_policy: Option<String>,
     /// Some services have a limit, but do not report it.
     pub has_memory_limit: Option<bool>,
+    /// `false` only if the settings exclude eviction.
+    pub can_evict: bool,
     /// The number of connected replicas.
     pub replicas: Option<u64>,
     /// `min-replicas-to-write` is set, so the server refuses locks without a replica.
     pub needs_replica: bool,
-    /// See [`InfoReply`] for this field and the next.
-    pub started_with_data: bool,
-    pub always_master: bool,
     pub durability: Durability,
     /// The server has probably not replayed all of its append-only file. `false` proves nothing.
     pub has_dropped_writes: bool,
-    pub missing: Option<Missing>,
 }
 
 /// Whether the settings of a server agree with the node's `appendfsync_always`.
@@ -168,15 +155,6 @@ pub(crate) enum Durability {
     Contradicted(String),
 }
 
-/// What restart protection needs, but a server does not report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Missing {
-    /// The server has refused `INFO`.
-    Info,
-    /// The first missing field. Some managed services leave fields out.
-    Field(&'static str),
-}
-
 impl ServerInfo {
     /// Returns the role of a server that says that it is no master. It may still accept writes, like an
     /// active replica of KeyDB.
@@ -184,37 +162,8 @@ impl ServerInfo {
         self.role.as_deref().filter(|role| *role != "master")
     }
 
-    /// Returns whether nothing that the server reports contradicts `appendfsync_always`.
-    pub(crate) fn may_be_durable(&self) -> bool {
-        !matches!(self.durability, Durability::Contradicted(_)) && !self.has_dropped_writes
-    }
-
-    /// Returns the policy by which the server may evict keys. `None` if it never does.
+    /// Returns the policy by which the server may evict keys. `None` if it never does, or reports none.
     pub(crate) fn evicts_by(&self) -> Option<&str> {
-        let policy = self.eviction_policy.as_deref()?;
-        (policy != "noeviction" && self.has_memory_limit != Some(false)).then_some(policy)
-    }
-
-    pub(crate) fn identity(&self) -> Option<Identity> {
-        Some(Identity {
-            run_id: self.run_id.as_deref()?.into(),
-            replication_id: self.replication_id.as_deref().unwrap_or_default().into(),
-        })
-    }
-
-    /// Returns who the server is, if it may have been promoted.
-    pub(crate) fn promoted(&self) -> Option<Identity> {
-        self.identity().filter(|_| !self.always_master && self.other_role().is_none())
-    }
-
-    /// Returns what restart protection decides from. `None` without a `run_id`.
-    pub(crate) fn for_restart_check(&self, promotion: Option<Promotion>) -> Option<InfoReply> {
-        Some(InfoReply {
-            identity: self.identity()?,
-            uptime: self.uptime,
-            started_with_data: self.started_with_data,
-            always_master: self.always_master,
-            promotion,
-        })
+        self.eviction_policy.as_deref().filter(|_| self.can_evict)
     }
 }

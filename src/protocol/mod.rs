@@ -7,8 +7,7 @@
 //! 1. [`quorum`]: when a majority has decided.
 //! 2. [`time`]: how long a majority excludes all other clients.
 //! 3. [`wire`] and [`store`]: the commands to a node, and their effect.
-//! 4. [`session`]: what a client remembers about one node. [`restart_check`] and [`witness`]: which nodes can
-//!    vote.
+//! 4. [`voter`]: when a node can vote. [`session`]: which releases it must get again.
 //! 5. [`event`]: what goes into a claim, and what comes out.
 //! 6. [`claim`]: the life of one lock. Each of its steps is a [`round`].
 //! 7. [`fencing`]: why fencing tokens increase. [`leading`]: how observers find the leader of an election.
@@ -22,8 +21,8 @@
 //! * **A1, clocks.** While a key lives, the clocks of its node and of the client drift apart by at most
 //!   [`Drift`](time::Drift). A clock that *jumps* breaks this assumption.
 //! * **A2, data.** A node keeps a key until it expires or its holder releases it. A node that has lost its
-//!   data breaks this assumption. So [`restart_check`] and [`witness`] ignore its votes until the lost keys
-//!   would have expired.
+//!   data breaks this assumption. So its [`voter`] ignores its votes until the lost keys would have
+//!   expired.
 //! * **A3, unique values.** Each attempt has its own random [`LeaseId`](wire::LeaseId).
 //! * **A4, same rules.** All clients of a namespace use this protocol. Any two lists of nodes differ by at
 //!   most one added node, and no client's `ttl` exceeds another client's `max_ttl`.
@@ -57,7 +56,6 @@ pub mod quorum;
 pub mod readers;
 pub mod report;
 pub mod reservation;
-pub mod restart_check;
 pub mod round;
 pub mod session;
 pub mod settings;
@@ -65,5 +63,5 @@ pub mod store;
 pub mod text;
 pub mod time;
 pub mod turns;
+pub mod voter;
 pub mod wire;
-pub mod witness;

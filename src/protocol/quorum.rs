@@ -36,6 +36,15 @@ impl Quorum {
         self.nodes - self.majority()
     }
 
+    /// Returns when a majority can vote, if `voting` nodes can do so already, and others at these times.
+    /// `None` if there is a majority already, or if too few nodes wait.
+    pub fn completed_at<T: Ord>(self, voting: usize, times: impl IntoIterator<Item = T>) -> Option<T> {
+        let last = self.majority().checked_sub(voting + 1)?;
+        let mut times: Vec<T> = times.into_iter().collect();
+        times.sort_unstable();
+        times.into_iter().nth(last)
+    }
+
     /// Decides the vote as soon as the missing votes cannot change the result.
     pub fn decide(self, tally: Tally) -> Decision {
         if tally.granted >= self.majority() {

@@ -23,7 +23,7 @@
 //!
 //! Each needs a majority, so they have a node in common. There, the lock key has only one value, and outlives
 //! each reader that the node has confirmed. A reader's `ttl` is at most `max_ttl`, so the
-//! [wait after a restart](super::restart_check) covers it. The gate and rule 2 only affect the order.
+//! [wait after a restart](super::voter::restart) covers it. The gate and rule 2 only affect the order.
 
 use std::collections::BTreeMap;
 

@@ -14,6 +14,7 @@ use crate::protocol::report::Report;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::text::printable;
+use crate::protocol::voter::readiness::Use;
 use crate::protocol::wire::{Answer, Command, Key, Value};
 
 #[derive(Clone, Copy)]
@@ -141,7 +142,7 @@ impl Inspection {
 
 /// Includes why nodes cannot vote yet: without `+info`, a new client finds them so.
 pub(super) fn no_quorum(context: &ClientContext, mut report: Report) -> InspectError {
-    report.explain_waits(|node| context.nodes[node].why_it_waits());
+    report.explain_waits(|node| Some(context.why_it_waits(node, Use::Read)));
     InspectError::NoQuorum(Box::new(report))
 }
 

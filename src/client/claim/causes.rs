@@ -7,6 +7,7 @@ use crate::client::claim::{ActiveClaim, State};
 use crate::error::AcquireError;
 use crate::protocol::event::{AcquireFailure, Action, FailureReason, Notice};
 use crate::protocol::time::Instant;
+use crate::protocol::voter::readiness::Use;
 use crate::system::sync::lock;
 
 impl ActiveClaim {
@@ -62,7 +63,7 @@ impl ActiveClaim {
     fn explain(&self, mut failure: AcquireFailure, now: Instant) -> Cause {
         match &self.recovery {
             Some(recovery) => recovery.explain(&mut failure, now),
-            None => failure.report.explain_waits(|node| self.context.why_it_waits(node)),
+            None => failure.report.explain_waits(|node| Some(self.context.why_it_waits(node, Use::Plain))),
         }
         Cause::Nodes(Arc::new(failure))
     }

@@ -20,8 +20,9 @@ use crate::protocol::report::Report;
 use crate::protocol::round::{Round, RoundId};
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
+use crate::protocol::voter::readiness::Use;
+use crate::protocol::voter::wait::{Loss, WaitCause};
 use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, NodeAnswer, NodeIndex};
-use crate::protocol::witness::Loss;
 use crate::system::clock::{Clock, strict_timeout_at, timeout_at};
 use crate::system::sync::lock;
 
@@ -158,12 +159,11 @@ impl NodeRecovery {
 
     fn why_it_waits(&self, node: NodeIndex, now: Instant) -> Arc<str> {
         let has_marker = lock(&self.state).marker_recovery.can_vote(node);
-        let loss = self
-            .context
-            .upgrade()
-            .and_then(|context| context.voters.borrow().loss_for_fenced_locks(node, now));
-        match loss {
-            Some(loss) if has_marker || loss == Loss::Eviction => loss.to_string().into(),
+        let wait = self.context.upgrade().map(|context| context.voters.borrow().wait(node, Use::Fenced));
+        match wait.filter(|wait| now < wait.from).map(|wait| wait.cause) {
+            Some(cause) if has_marker || cause == WaitCause::Witness(Loss::Eviction) => {
+                cause.to_string().into()
+            }
             _ => MARKER_IS_MISSING.into(),
         }
     }

@@ -141,9 +141,7 @@ impl NodeStatus {
 /// Returns the time until a majority can vote, if it is long and known.
 fn long_wait(recovery: &MarkerRecovery, quorum: Quorum, now: Instant) -> Option<Duration> {
     let votes_from = |node| if recovery.can_vote(node) { now } else { recovery.votes_from(node) };
-    let mut moments: Vec<_> = (0..quorum.nodes()).map(votes_from).collect();
-    moments.sort_unstable();
-    let wait = moments[quorum.majority() - 1].since(now);
+    let wait = quorum.completed_at(0, (0..quorum.nodes()).map(votes_from))?.since(now);
     (LONG_WAIT..LONGEST_TTL * 2).contains(&wait).then_some(wait)
 }
 

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use self::server::MemoryConnection;
 use crate::config::client::ClientConfig;
 use crate::error::ConnectError;
-use crate::node::backend::{Backend, Environment, Started, current_runtime, voters};
+use crate::node::backend::{Backend, Environment, SharedVoters, Started, current_runtime, voter_settings};
 use crate::node::{Node, NodeEvents};
 use crate::protocol::time::Instant;
 use crate::system::clock::{Clock, RuntimeClock};
@@ -93,7 +93,9 @@ impl Backend for MemoryGroup {
             (0..self.nodes.len()).map(|node| format!("memory-{node}").into()).collect();
         let config = settings.options.check(&names)?;
         let runtime = current_runtime()?;
-        let voters = self.is_like_production.then(|| voters(settings, &config, names.iter().map(|_| false)));
+        let voters = self
+            .is_like_production
+            .then(|| SharedVoters::new(vec![voter_settings(settings, &config); names.len()]));
         let mut clients = lock(&self.clients);
         let (number, events) = (clients.len(), Arc::downgrade(&events));
         let holder = settings.holder.clone().unwrap_or_else(|| format!("client-{}", number + 1));

@@ -15,7 +15,7 @@ use super::sweeper::Sweeper;
 use crate::config::address::MEMORY;
 use crate::config::client::ClientConfig;
 use crate::error::ConnectError;
-use crate::node::backend::{Backend, Environment, Started, holder_of, runtime_of};
+use crate::node::backend::{Backend, Environment, SharedVoters, Started, holder_of, runtime_of};
 use crate::node::{Deliveries, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
 use crate::protocol::store::{Messenger, Store};
 use crate::protocol::time::Instant;
@@ -56,7 +56,7 @@ impl Backend for ProcessMemory {
             nodes: Box::new([Arc::new(ProcessNode { name, sender })]),
             clock: Arc::new(SystemClock),
             entropy: Arc::new(SystemEntropy),
-            voters: Arc::default(),
+            voters: SharedVoters::default(),
             runtime,
             own_thread,
             lock_observer: None,

@@ -1,17 +1,15 @@
-//! The [witness](crate::protocol::witness) on a node in memory.
+//! The [witness](crate::protocol::voter::witness) on a node in memory.
 //!
 //! A connected client looks at the moment of each loss, and not behind each vote. So no answer that follows a
 //! loss can count, and an idle client needs no timer.
 
 use std::time::Duration;
 
-use tokio::sync::watch;
-
-use crate::protocol::restart_check::{Voters, certain_uptime};
 use crate::protocol::store::Store;
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{LeaseId, NodeIndex};
-use crate::protocol::witness::{Look, ServerState, Verdict};
+use crate::protocol::voter::Voter;
+use crate::protocol::voter::witness::{Look, ServerState, Verdict};
+use crate::protocol::wire::LeaseId;
 
 /// What a node has lost.
 #[derive(Default)]
@@ -42,19 +40,15 @@ pub(super) struct NodeView<'a> {
 
 impl NodeView<'_> {
     /// The client replaces a missing or outdated witness, and learns when the node can vote.
-    pub(super) fn show_to(mut self, voters: &watch::Sender<Voters>, node: NodeIndex, now: Instant) {
-        let check = voters.borrow().witness(node).clone();
+    pub(super) fn show_to(mut self, voter: &mut Voter, now: Instant) {
+        let check = voter.readiness().witness();
         if matches!(check.judge(now, &self.look()), Verdict::Missing | Verdict::Outdated) {
             // Without a loss, it is as old as the node, so that a test does not wait for its first lock.
             self.write_witness(if self.losses.has_lost_data { self.time } else { Instant::default() });
         }
         let is_lossless = self.losses.statistics == Statistics::default();
-        let lossless_for = is_lossless.then(|| certain_uptime(self.uptime, check.drift()));
-        let look = Look { lossless_for, ..self.look() };
-        voters.send_modify(|voters| {
-            voters.set_never_lost_data(node, !self.losses.has_lost_data);
-            voters.receive_look(node, now, &look);
-        });
+        voter.set_never_lost_data(!self.losses.has_lost_data);
+        voter.receive_look(now, &Look { lossless_uptime: is_lossless.then_some(self.uptime), ..self.look() });
     }
 
     /// Writes a witness that looks `age` old, unless the present one is older.
@@ -66,7 +60,7 @@ impl NodeView<'_> {
 
     fn look(&self) -> Look {
         let witness = self.store.witness(self.time, self.namespace);
-        Look { witness, server: self.server_state(), lossless_for: None }
+        Look { witness, server: self.server_state(), lossless_uptime: None }
     }
 
     fn write_witness(&mut self, written_at: Instant) {

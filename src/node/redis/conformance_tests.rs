@@ -20,15 +20,16 @@ use super::owners::ServerOwners;
 use super::timeouts::Timeouts;
 use super::transport::linger::Lingering;
 use crate::config::node::NodeConfig;
+use crate::node::backend::SharedVoters;
 use crate::node::{Listener, Node, NodeEvents, ReplySender};
 use crate::protocol::fencing::marker::{Nonce, Process, SharedConfig, VoteCheck};
 use crate::protocol::fencing::token::{FURTHEST_AHEAD, FencingToken};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::readers::{READER_AT_GATE, WRITER_AT_GATE};
-use crate::protocol::restart_check::{RestartCheck, RestartProtection, Voters};
 use crate::protocol::round::RoundId;
 use crate::protocol::store::{LONGEST_LIST, Messenger, Precision, Store, WAIT_LIST_TTL};
 use crate::protocol::time::{Drift, Instant, Ttl};
+use crate::protocol::voter::settings::{RestartProtection, VoterSettings};
 use crate::protocol::wire::{
     Answer, Command, Intent, Key, KeyState, LeaseId, MarkerReport, NodeAnswer, NodeIndex, NotifyNext,
     Proclamation, QueueReport, Refusal, Signature, Unknown, Usage, Value, Waiter,
@@ -43,7 +44,7 @@ use proptest::sample::{select, subsequence};
 use proptest::test_runner::TestCaseError;
 use redis::aio::MultiplexedConnection;
 use tokio::runtime::{Handle, Runtime};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 /// The server's clock only moves when the test moves it, so every answer can be compared.
 #[test]
@@ -192,15 +193,13 @@ fn commands_for_one_key_are_carried_out_in_the_order_in_which_they_came() {
 fn node_that_can_vote(config: NodeConfig, waiter: Waiter, node_events: Arc<dyn NodeEvents>) -> Arc<dyn Node> {
     let target = Target::all(&[config]).expect("an address").remove(0);
     let timeouts = Timeouts::new(Some(PROMPT), PROMPT, PROMPT);
-    let protection = RestartProtection::Off;
-    let restart_check = RestartCheck::new(protection, Ttl::ZERO, Drift::DEFAULT, false);
-    let voters = Arc::new(watch::Sender::new(Voters::new(protection, [restart_check])));
+    let settings = VoterSettings::new(RestartProtection::Off, Ttl::ZERO, Drift::DEFAULT);
+    let voters = SharedVoters::new([VoterSettings { topology: target.topology(), ..settings }]);
     let all = Arc::new(AllNodes {
         voters,
         owners: ServerOwners::default(),
         connections: [Mutex::default()].into(),
         lingering: Lingering::default(),
-        is_read_only: false,
     });
     let notifications = Notifications::new(waiter, 0, node_events, None, "");
     let context = NodeContext {

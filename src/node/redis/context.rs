@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::watch;
 use tokio::time::Instant as Timer;
 
 use super::address::target::Target;
@@ -10,10 +9,12 @@ use super::messages::{Notifications, Watched};
 use super::owners::ServerOwners;
 use super::timeouts::Timeouts;
 use super::transport::linger::Lingering;
-use crate::protocol::restart_check::{NodeWaits, Voters};
-use crate::protocol::time::Instant;
+use crate::node::backend::SharedVoters;
+use crate::protocol::voter::readiness::{Readiness, Use};
+use crate::protocol::voter::settings::VoterSettings;
+use crate::protocol::voter::wait::Wait;
 use crate::protocol::wire::NodeIndex;
-use crate::protocol::witness::{Look, Verdict};
+use crate::system::clock::{Clock, SystemClock};
 use crate::system::sync::lock;
 
 /// One node. Kept over reconnects.
@@ -35,12 +36,7 @@ pub(super) struct AllNodes {
     /// One for each node. `None` while it is disconnected.
     pub(super) connections: Box<[Mutex<Option<Activity>>]>,
     pub(super) lingering: Lingering,
-    /// The client acquires no locks, so it must not store a number of votes, or a witness.
-    pub(super) is_read_only: bool,
 }
-
-/// The time from which each node of a client can vote.
-pub(super) type SharedVoters = Arc<watch::Sender<Voters>>;
 
 /// Shows other nodes whether a connection works: see `silence.rs`.
 #[derive(Clone, Copy)]
@@ -51,29 +47,21 @@ pub(super) struct Activity {
 }
 
 impl NodeContext {
-    /// Returns the time from which the node can vote for plain locks.
-    pub(super) fn votes_from(&self) -> Instant {
-        self.all.voters.borrow().votes_from(self.index)
+    pub(super) fn wait(&self, purpose: Use) -> Wait {
+        self.all.voters.borrow().wait(self.index, purpose)
     }
 
-    pub(super) fn waits(&self) -> NodeWaits {
-        self.all.voters.borrow().waits(self.index)
+    /// Returns what the task of the node has last published.
+    pub(super) fn readiness(&self) -> Readiness {
+        self.all.voters.borrow().0[self.index].clone()
     }
 
-    pub(super) fn uses_witness(&self) -> bool {
-        !self.all.is_read_only && self.all.voters.borrow().witness(self.index).is_on()
+    pub(super) fn publish(&self, readiness: &Readiness) {
+        self.all.voters.publish(self.index, readiness, SystemClock.now());
     }
 
-    /// Passes a look to the voters. A busy client looks hundreds of times per second, so only a change of a
-    /// present wait wakes their subscribers.
-    pub(super) fn receive_look(&self, now: Instant, look: &Look) -> Verdict {
-        let mut verdict = Verdict::Unused;
-        self.all.voters.send_if_modified(|voters| {
-            let before = voters.votes_from(self.index).max(now);
-            verdict = voters.receive_look(self.index, now, look);
-            voters.votes_from(self.index).max(now) != before
-        });
-        verdict
+    pub(super) fn voter_settings(&self) -> VoterSettings {
+        *self.all.voters.borrow().0[self.index].settings()
     }
 
     /// Returns whether to start another attempt or probe beside a slow one, whose connection may be half

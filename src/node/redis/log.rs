@@ -6,15 +6,13 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::context::NodeContext;
-use super::eligibility::wait_until_it_can_vote;
 use super::state::ConnectionState;
 use super::transport::link::Link;
-use super::waits::Wait;
 use crate::monitoring;
 use crate::node::risks::Risk;
-use crate::protocol::restart_check::Reason;
-use crate::protocol::witness::Loss;
-use crate::system::clock::{Clock, SystemClock};
+use crate::protocol::voter::readiness::Use;
+use crate::protocol::voter::wait::{Wait, WaitCause};
+use crate::system::clock::{Clock, SystemClock, timeout_at};
 
 /// Only waits that are longer than this are logged.
 pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
@@ -36,10 +34,10 @@ pub(super) struct NodeLog {
 #[derive(Default)]
 enum Voting {
     #[default]
-    Votes,
+    Unknown,
+    /// With the wait that was logged. A server that keeps evicting stays in this state.
     Waits(Wait),
-    /// The witness is young. A server that keeps evicting stays in this state.
-    WaitsAfterLoss,
+    /// With the wait after the last connect.
     VotesAfter(Wait),
 }
 
@@ -87,40 +85,43 @@ impl NodeLog {
         }
     }
 
-    /// Follows a connected node through `wait`, and through each later wait after a loss of keys.
-    pub(super) async fn voting(&mut self, node: &NodeContext, wait: Option<&Wait>) -> ! {
+    /// Follows a connected node through its wait, and through each later one after a loss of keys.
+    pub(super) async fn voting(&mut self, node: &NodeContext) -> ! {
         let name = node.target.name();
         let mut voters = node.all.voters.subscribe();
         loop {
             if timeout(LONG_WAIT, wait_until_it_can_vote(node)).await.is_err() {
-                let loss = voters.borrow().loss(node.index);
-                match (loss, wait) {
-                    (Some(_), _) if matches!(self.voting, Voting::WaitsAfterLoss) => {}
-                    (Some(loss), _) => {
-                        log_wait(node, &loss.to_string(), loss == Loss::Unknown);
-                        self.voting = Voting::WaitsAfterLoss;
-                    }
-                    (None, Some(wait)) if !self.has_shown(wait) => {
-                        log_wait(node, &wait.why, wait.reason == Reason::Age);
-                        self.voting = Voting::Waits(wait.clone());
-                    }
-                    (None, _) => {}
+                let wait = node.wait(Use::Plain);
+                if !self.has_shown(wait) {
+                    log_wait(name, wait);
+                    self.voting = Voting::Waits(wait);
                 }
             }
             wait_until_it_can_vote(node).await;
-            if matches!(self.voting, Voting::Waits(_) | Voting::WaitsAfterLoss) {
+            if let Voting::Waits(_) = self.voting {
                 info!(node = name, "node can vote now");
-                self.voting = wait.cloned().map_or(Voting::Votes, Voting::VotesAfter);
             }
+            self.voting = Voting::VotesAfter(node.wait(Use::Read));
             monitoring::node_can_vote(name, true);
-            let _ = voters.wait_for(|voters| SystemClock.now() < voters.votes_from(node.index)).await;
+            let _ =
+                voters.wait_for(|voters| SystemClock.now() < voters.wait(node.index, Use::Plain).from).await;
             monitoring::node_can_vote(name, false);
         }
     }
 
-    fn has_shown(&self, wait: &Wait) -> bool {
-        matches!(&self.voting, Voting::Waits(shown) | Voting::VotesAfter(shown) if shown == wait)
+    fn has_shown(&self, wait: Wait) -> bool {
+        let is_loss = |wait: Wait| matches!(wait.cause, WaitCause::Witness(_));
+        match self.voting {
+            Voting::Unknown => false,
+            Voting::Waits(shown) if is_loss(shown) => is_loss(wait),
+            Voting::Waits(shown) | Voting::VotesAfter(shown) => wait.continues(shown),
+        }
     }
+}
+
+async fn wait_until_it_can_vote(node: &NodeContext) {
+    let mut voters = node.all.voters.subscribe();
+    while timeout_at(&SystemClock, node.wait(Use::Plain).from, voters.changed()).await.is_some() {}
 }
 
 /// Keeps only the words without a digit. The error of a `credentials` callback often contains the time or a
@@ -130,12 +131,10 @@ fn without_ids(reason: &str) -> String {
     words.filter(|word| !word.contains(char::is_numeric)).collect()
 }
 
-/// `is_normal` is set if a new deployment has this wait, too.
-fn log_wait(context: &NodeContext, why: &str, is_normal: bool) {
+fn log_wait(node: &str, wait: Wait) {
     const MESSAGE: &str = "node cannot vote yet: it may have lost locks that are still held";
-    let node = context.target.name();
-    let ready_in = format!("{:.1?}", context.votes_from().since(SystemClock.now()));
-    if is_normal {
+    let (why, ready_in) = (wait.cause.to_string(), format!("{:.1?}", wait.from.since(SystemClock.now())));
+    if wait.cause.is_normal() {
         info!(node, why, %ready_in, "{MESSAGE}");
     } else {
         warn!(node, why, %ready_in, "{MESSAGE}");

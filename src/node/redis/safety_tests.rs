@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::FutureExt;
 use harness::PROMPT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::address::target::Target;
@@ -22,12 +21,14 @@ use super::transport::connection::{Connection, Reader};
 use super::transport::linger::Lingering;
 use super::transport::link::Link;
 use super::{info, state};
+use crate::node::backend::SharedVoters;
 use crate::node::{Listener, NodeEvents, ReplySender};
 use crate::protocol::fencing::marker::{Nonce, SharedConfig, VoteCheck};
 use crate::protocol::quorum::Quorum;
-use crate::protocol::restart_check::{Promotion, RestartCheck, RestartProtection, Voters};
 use crate::protocol::round::RoundId;
 use crate::protocol::time::{Drift, Ttl};
+use crate::protocol::voter::facts::{Promotion, ServerFacts};
+use crate::protocol::voter::settings::{RestartProtection, VoterSettings};
 use crate::protocol::wire::{
     Answer, Command, Intent, Key, NodeAnswer, NodeIndex, NotifyNext, Unknown, Usage, Value, Waiter,
 };
@@ -51,13 +52,13 @@ impl NodeEvents for NoEvents {
 pub(super) fn nodes(addresses: &[&str], protection: RestartProtection) -> Vec<Arc<NodeContext>> {
     let configs: Vec<_> = addresses.iter().map(|&address| address.into()).collect();
     let targets = Target::all(&configs).expect("valid addresses");
-    let checks = targets.iter().map(|_| RestartCheck::new(protection, TTL, Drift::DEFAULT, false));
+    let settings = VoterSettings::new(protection, TTL, Drift::DEFAULT);
+    let settings = targets.iter().map(|target| VoterSettings { topology: target.topology(), ..settings });
     let all = Arc::new(AllNodes {
-        voters: Arc::new(watch::Sender::new(Voters::new(protection, checks))),
+        voters: SharedVoters::new(settings),
         owners: ServerOwners::default(),
         connections: targets.iter().map(|_| Mutex::default()).collect(),
         lingering: Lingering::default(),
-        is_read_only: false,
     });
     let node = |(index, target)| NodeContext {
         index,
@@ -198,7 +199,7 @@ async fn command_sent_during_the_restart_wait_gets_no_vote() {
         let mut rig = Rig::new();
         rig.send(&commands).await;
         let end_of_wait = SystemClock.now() + Duration::from_micros(1);
-        rig.node.all.voters.send_modify(|voters| _ = voters.connected(0, end_of_wait, None, false));
+        rig.dispatcher.voter.connected(end_of_wait, &ServerFacts::default(), None);
         while SystemClock.now() < end_of_wait {}
         rig.reply(reply).await;
         assert_eq!(rig.answers()[0].votes_from, Some(end_of_wait), "{commands:?}");

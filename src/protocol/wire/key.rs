@@ -29,7 +29,7 @@ const DONE_MARK: &[u8] = b"#done:";
 /// Follows the namespace in the name of its [marker](crate::protocol::fencing::marker).
 const MARKER: &[u8] = b"#node";
 
-/// The same for its [witness](crate::protocol::witness).
+/// The same for its [witness](crate::protocol::voter::witness).
 const WITNESS: &[u8] = b"#witness";
 
 /// Name of a Redis key. It can contain any bytes.

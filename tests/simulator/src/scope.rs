@@ -12,10 +12,10 @@ use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::fencing::floor::FencingAfterDataLoss;
 use crate::protocol::fencing::marker::SharedConfig;
 use crate::protocol::quorum::Quorum;
-use crate::protocol::restart_check::RestartProtection;
 use crate::protocol::settings::{Backoff, LockConfig, LockOptions, Renewal};
 use crate::protocol::store::Precision;
 use crate::protocol::time::{Drift, Instant, Ttl};
+use crate::protocol::voter::settings::{RestartProtection, Topology, VoterSettings};
 use crate::protocol::wire::NodeIndex;
 
 /// When the world begins: late enough for every node to be older than the longest ttl.
@@ -384,6 +384,15 @@ impl Scope {
     /// Whether clients ask Sentinels which server is the master of a node, and since when.
     pub(super) fn has_sentinels(&self) -> bool {
         self.weather.faults.iter().any(|(class, _)| *class == FaultClass::Failovers)
+    }
+
+    pub(super) fn voter_settings(&self) -> VoterSettings {
+        VoterSettings {
+            topology: if self.has_sentinels() { Topology::Sentinels } else { Topology::FixedAddress },
+            // Of all clients, only these never look.
+            is_read_only: !self.uses_witness,
+            ..VoterSettings::new(self.protection, self.max_ttl(), self.drift())
+        }
     }
 
     /// Draws a scope with readers, and with plain or fenced writers. Some seeds have failovers.

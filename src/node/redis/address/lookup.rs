@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 use super::sentinels::ListedSentinels;
-use crate::protocol::restart_check::Identity;
 use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
+use crate::protocol::voter::facts::Identity;
 use crate::protocol::wire::HashTag;
 
 /// Which master a node uses.

@@ -13,6 +13,7 @@ use crate::node::redis::progress::Progress;
 #[cfg(feature = "tls-no-provider")]
 use crate::node::redis::transport::tls::Tls;
 use crate::protocol::text::printable;
+use crate::protocol::voter::settings::Topology;
 
 /// The parsed and checked settings of a node.
 #[derive(Clone)]
@@ -213,6 +214,14 @@ impl Target {
 
     pub(crate) fn directory(&self) -> Option<&Directory> {
         self.directory.as_ref()
+    }
+
+    pub(crate) fn topology(&self) -> Topology {
+        match self.directory().map(|directory| &directory.lookup) {
+            None => Topology::FixedAddress,
+            Some(Lookup::Name(_)) => Topology::Sentinels,
+            Some(Lookup::Slot(_)) => Topology::Cluster,
+        }
     }
 
     /// Returns the part of the Redis Cluster that is this node. `None` if the node is not in a cluster.

@@ -53,8 +53,8 @@ use crate::node::redis::transport::handshake::link_to;
 use crate::node::redis::transport::link::Link;
 use crate::node::redis::transport::questions::HandshakeError;
 use crate::node::redis::witness::first_look;
-use crate::protocol::restart_check::Promotion;
 use crate::protocol::time::Instant;
+use crate::protocol::voter::facts::Promotion;
 use crate::system::clock::{Clock, SystemClock, strict_timeout_at};
 use crate::system::sync::lock;
 
@@ -143,8 +143,7 @@ pub(crate) async fn establish(context: &NodeContext) -> Result<Established, Hand
             return Ok(Established { link, master: None, unfit });
         }
         link.promotion = link.ask_for_promotion(notifications, timeouts).await?;
-        let has_restart_protection = context.all.voters.borrow().witness(context.index).is_on();
-        if has_restart_protection {
+        if context.voter_settings().is_protected() {
             allow_for_former_master(&mut link);
         }
         first_look::complete(&mut link, context, timeouts).await?;
@@ -182,14 +181,16 @@ async fn link_to_master(
             return Err(HandshakeError::Because(at_server("is no longer the master")));
         }
         link.promotion = match &directory.lookup {
-            Lookup::Name(_) => link.info.run_id.is_some().then_some(promotion),
+            Lookup::Name(_) => link.info.facts.run_id.is_some().then_some(promotion),
             Lookup::Slot(part) => {
-                match votes::agree(part, &server, &mut link, timeouts, context.all.is_read_only).await {
+                match votes::agree(part, &server, &mut link, timeouts, context.voter_settings().is_read_only)
+                    .await
+                {
                     Ok(()) => {}
                     Err(Disagreement::Unfit(reason)) => return Ok((link, Some(reason))),
                     Err(Disagreement::Failed(error)) => return Err(error),
                 }
-                if link.info.run_id.is_none() && has_other_masters {
+                if link.info.facts.run_id.is_none() && has_other_masters {
                     link.settled_at = Some(SystemClock.now() + SETTLED);
                 }
                 settled_promotion(part, &mut link, notifications, timeouts).await.map_err(failed_at_server)?
@@ -225,7 +226,7 @@ async fn settled_promotion(
     timeouts: Timeouts,
 ) -> Result<Option<Promotion>, HandshakeError> {
     let stored = link.ask_for_promotion(notifications, timeouts).await?;
-    let Some(identity) = link.info.promoted() else { return Ok(None) };
+    let Some(identity) = link.info.facts.promoted() else { return Ok(None) };
     let (promotion, reason) = match stored {
         Some(stored) => (stored, "less than 2 s ago, so other clients may still use the former master"),
         None => {

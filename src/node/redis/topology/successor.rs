@@ -21,14 +21,13 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use redis::Value as Wire;
 use tokio::time::{Sleep, sleep};
 
-use crate::node::facts::ServerInfo;
 use crate::node::redis::address::target::Target;
 use crate::node::redis::context::NodeContext;
-use crate::node::redis::info;
+use crate::node::redis::info::Info;
 use crate::node::redis::transport::link::Link;
 use crate::node::redis::transport::login::info_on_new_connection;
-use crate::node::redis::witness::questions::text_of;
 use crate::protocol::time::Instant;
+use crate::protocol::voter::facts::Replication;
 use crate::system::clock::{Clock, SystemClock};
 
 /// How often a client probes while it holds a lock or sends commands.
@@ -50,12 +49,12 @@ const LEFT_WITHIN: Duration = FRESH_FOR.saturating_add(MAX_PATIENCE);
 /// If a server with a fixed address was promoted, counts its promotion from when all clients have left the
 /// former master.
 pub(super) fn allow_for_former_master(link: &mut Link) {
-    if link.info.former_replication_id.is_none() {
+    if link.info.facts.replication.former_id.is_none() {
         return;
     }
     let age = link.promotion.map_or(Duration::ZERO, |promotion| promotion.age);
     link.former_left_at = Some(SystemClock.now() + LEFT_WITHIN.saturating_sub(age));
-    link.settled_at = link.former_left_at.filter(|_| link.info.may_have_replicated);
+    link.settled_at = link.former_left_at.filter(|_| !link.info.facts.has_never_replicated);
     if let Some(promotion) = &mut link.promotion {
         promotion.age = age.saturating_sub(LEFT_WITHIN);
     }
@@ -67,9 +66,9 @@ pub(crate) struct SuccessorWatch {
     server: Target,
     /// The last `master_replid` that a replica may have copied. It is kept when the server drops its backlog
     /// and takes a new id, because the successor knows only the old one.
-    shared_history: Option<String>,
+    shared_history: Option<Arc<str>>,
     /// The `master_replid2` of the server, if it was promoted or has restarted from a snapshot.
-    inherited_history: Option<String>,
+    inherited_history: Option<Arc<str>>,
     /// When the last probe or the connection began. Unlike a timer, this clock counts a suspend.
     probed_at: Instant,
     has_sent_since: bool,
@@ -87,25 +86,21 @@ impl SuccessorWatch {
             node,
             server: link.target.clone(),
             shared_history: None,
-            inherited_history: link.info.former_replication_id.clone(),
+            inherited_history: link.info.facts.replication.former_id.clone(),
             probed_at: link.opened_at,
             has_sent_since: false,
             probes: FuturesUnordered::new(),
             next_probe: None,
             patience: None,
         };
-        watch.learn(&link.info);
+        watch.learn(&link.info.facts.replication);
         watch
     }
 
     /// Takes each reply to a check of the witness. One with `INFO` can show that the master has got its first
-    /// replica. Those replies are frequent, so only such a change is parsed.
+    /// replica.
     pub(crate) fn read_check(&mut self, reply: &Wire) {
-        let text = text_of(reply);
-        let is_known = || self.shared_history.as_ref().is_some_and(|id| text.contains(id));
-        if self.has_fixed_address() && text.contains("repl_backlog_active:1") && !is_known() {
-            self.learn(&info::parse(reply, &Wire::Nil, &Wire::Nil, &self.server));
-        }
+        self.learn(&Info::of(reply).replication());
     }
 
     /// Otherwise, Sentinels or the members of a cluster name the master.
@@ -113,13 +108,9 @@ impl SuccessorWatch {
         self.node.target.directory().is_none()
     }
 
-    fn learn(&mut self, info: &ServerInfo) {
-        if self.has_fixed_address()
-            && info.has_backlog
-            && info.other_role().is_none()
-            && info.replication_id.is_some()
-        {
-            self.shared_history.clone_from(&info.replication_id);
+    fn learn(&mut self, info: &Replication) {
+        if self.has_fixed_address() && info.has_backlog && !info.is_replica && info.id.is_some() {
+            self.shared_history.clone_from(&info.id);
             let due_in = (self.probed_at + INTERVAL).since(SystemClock.now());
             self.next_probe.get_or_insert_with(|| Box::pin(sleep(due_in)));
         }
@@ -175,13 +166,11 @@ impl SuccessorWatch {
         let (node, server, history) = (self.node.clone(), self.server.clone(), self.shared_history.clone());
         let inherited = self.inherited_history.clone();
         self.probes.push(Box::pin(async move {
-            let master =
-                info_on_new_connection(&node, &server).await.filter(|info| info.other_role().is_none());
-            let is_successor = |master: ServerInfo| {
-                let is_other_heir = inherited.is_some()
-                    && master.former_replication_id == inherited
-                    && master.replication_id != history;
-                master.former_replication_id == history || is_other_heir
+            let master = info_on_new_connection(&node, &server).await.filter(|info| !info.is_replica);
+            let is_successor = |master: Replication| {
+                let is_other_heir =
+                    inherited.is_some() && master.former_id == inherited && master.id != history;
+                master.former_id == history || is_other_heir
             };
             (now, master.is_some_and(is_successor))
         }));

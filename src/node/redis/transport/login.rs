@@ -5,13 +5,13 @@ use redis::{Pipeline, ServerError, Value as Wire};
 use super::connection::Connection;
 use super::dial::{Route, open};
 use super::questions::{HandshakeError, receive};
-use crate::node::facts::ServerInfo;
 use crate::node::redis::address::target::Target;
 use crate::node::redis::codec::errors::is_unknown_command;
 use crate::node::redis::context::NodeContext;
-use crate::node::redis::info;
+use crate::node::redis::info::Info;
 use crate::node::redis::progress::Step;
 use crate::node::redis::timeouts::Timeouts;
+use crate::protocol::voter::facts::Replication;
 
 /// twemproxy closes the connection at an unknown command. The client does not try it with fewer commands: it
 /// would hide restarts, and can move keys to another server.
@@ -46,9 +46,9 @@ pub(crate) async fn probe(node: &NodeContext, server: &Target) -> bool {
 }
 
 /// Returns the replication state of the server that a new connection reaches.
-pub(crate) async fn info_on_new_connection(node: &NodeContext, server: &Target) -> Option<ServerInfo> {
+pub(crate) async fn info_on_new_connection(node: &NodeContext, server: &Target) -> Option<Replication> {
     let replies = ask_once(node, server, Pipeline::new().cmd("INFO").arg("replication")).await?;
-    Some(info::parse(replies.first()?, &Wire::Nil, &Wire::Nil, server))
+    Some(Info::of(replies.first()?).replication())
 }
 
 /// Sends the questions on a new connection, and closes it.

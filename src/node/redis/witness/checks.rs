@@ -14,13 +14,15 @@ use std::time::Duration;
 use redis::{Cmd, Value as Wire};
 
 use super::questions;
-use crate::node::facts::Missing;
 use crate::node::redis::context::NodeContext;
+use crate::node::redis::info::Info;
 use crate::node::redis::transport::connection::BadReply;
 use crate::node::redis::transport::link::Link;
 use crate::protocol::time::Instant;
+use crate::protocol::voter::Voter;
+use crate::protocol::voter::facts::Missing;
+use crate::protocol::voter::witness::Verdict;
 use crate::protocol::wire::{Refusal, Value};
-use crate::protocol::witness::Verdict;
 
 /// A quick check counts only if it *arrives* within this time after a look was *sent*. A server does not
 /// restart, or begin to evict, in so short a time. The sending of the vote would not do, because a proxy can
@@ -84,7 +86,7 @@ pub(crate) enum Checked {
     Incomplete,
     /// They wait for another check.
     Doubtful,
-    /// The [voters](crate::protocol::restart_check::Voters) know which of them count.
+    /// The voter knows which of them count.
     Decided,
     /// None is a vote, because the server refuses the witness.
     Refused(Refusal),
@@ -97,7 +99,11 @@ impl<T> Checks<T> {
         Checks {
             key,
             quick_commands: [get.get_packed_command(), redis::cmd("INFO").arg("stats").get_packed_command()],
-            expectation: if node.uses_witness() { Expectation::Unknown } else { Expectation::NoWitness },
+            expectation: if node.voter_settings().uses_witness() {
+                Expectation::Unknown
+            } else {
+                Expectation::NoWitness
+            },
             held: VecDeque::new(),
             decided: VecDeque::new(),
             in_flight: VecDeque::new(),
@@ -187,6 +193,7 @@ impl<T> Checks<T> {
         &mut self,
         reply: Wire,
         node: &NodeContext,
+        voter: &mut Voter,
         link: &Link,
         now: Instant,
     ) -> Result<Checked, BadReply> {
@@ -206,7 +213,9 @@ impl<T> Checks<T> {
             (Check::Quick { .. }, _) => Ok(self.evaluate_quick_check(now)),
             // It has found what the replacement is about to change.
             (Check::Look, Expectation::Replacement) => Ok(Checked::Doubtful),
-            (Check::Look | Check::Replacement, _) => self.evaluate_look(check, sent_at, node, link, now),
+            (Check::Look | Check::Replacement, _) => {
+                self.evaluate_look(check, sent_at, node, voter, link, now)
+            }
         };
         self.replies.clear();
         if matches!(checked, Ok(Checked::Decided)) {
@@ -220,8 +229,7 @@ impl<T> Checks<T> {
             return Checked::Doubtful;
         };
         let is_same = matches!(&self.replies[0], Wire::BulkString(found) if found == value.as_bytes());
-        let found_evictions =
-            self.replies.get(1).and_then(|stats| questions::evicted_keys(&questions::text_of(stats)));
+        let found_evictions = self.replies.get(1).and_then(|stats| Info::of(stats).evicted_keys());
         if !is_same || found_evictions != *evicted_keys {
             self.expectation = Expectation::Unknown;
             return Checked::Doubtful;
@@ -234,6 +242,7 @@ impl<T> Checks<T> {
         check: Check,
         sent_at: Instant,
         node: &NodeContext,
+        voter: &mut Voter,
         link: &Link,
         now: Instant,
     ) -> Result<Checked, BadReply> {
@@ -247,16 +256,18 @@ impl<T> Checks<T> {
             return Ok(Checked::Refused(refusal));
         }
         let look = questions::look(value, remaining, info, &link.target);
-        if link.info.run_id.as_deref().is_some_and(|known| look.server.run_id.as_deref() != Some(known)) {
+        if link.info.facts.run_id.as_deref().is_some_and(|known| look.server.run_id.as_deref() != Some(known))
+        {
             return Err(OTHER_PROCESS);
         }
         if let Some(refusal) = questions::refusal_in(about_witness, &self.key, &link.target)
-            && node.all.voters.borrow().witness(node.index).judge(now, &look) != Verdict::Unused
+            && voter.readiness().witness().judge(now, &look) != Verdict::Unused
         {
             return Ok(Checked::Refused(refusal));
         }
 
-        let verdict = node.receive_look(now, &look);
+        let verdict = voter.receive_look(now, &look);
+        node.publish(voter.readiness());
         match (verdict, &look.witness) {
             (Verdict::Unused, _) => self.expectation = Expectation::NoWitness,
             (Verdict::Intact, Some(witness)) => {
@@ -280,5 +291,5 @@ impl<T> Checks<T> {
 
 /// A denied `INFO` is not asked again: it would fill the server's `ACL LOG`.
 fn has_info(link: &Link) -> bool {
-    link.info.missing != Some(Missing::Info)
+    link.info.facts.missing != Some(Missing::Info)
 }

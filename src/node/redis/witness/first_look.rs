@@ -9,10 +9,11 @@ use redis::Pipeline;
 
 use super::questions;
 use crate::node::redis::context::NodeContext;
+use crate::node::redis::info::Info;
 use crate::node::redis::timeouts::Timeouts;
 use crate::node::redis::transport::link::Link;
 use crate::node::redis::transport::questions::{HandshakeError, ask};
-use crate::protocol::witness::{Look, Verdict};
+use crate::protocol::voter::witness::{Look, Verdict};
 use crate::system::clock::{Clock, SystemClock};
 
 /// Replaces a missing or outdated witness. If the server refuses that, the link has no look, and the first
@@ -23,15 +24,15 @@ pub(crate) async fn complete(
     timeouts: Timeouts,
 ) -> Result<(), HandshakeError> {
     let Some(first) = &link.look else { return Ok(()) };
-    let check = node.all.voters.borrow().witness(node.index).clone();
+    let check = node.readiness().witness().clone();
     let verdict = check.judge(SystemClock.now(), first);
     let must_write = matches!(verdict, Verdict::Missing | Verdict::Outdated);
-    let is_young = [link.info.uptime, first.age()].into_iter().flatten().any(|age| check.is_young(age));
+    let is_young = [link.info.facts.uptime, first.age()].into_iter().flatten().any(|age| check.is_young(age));
     if must_write || verdict == Verdict::Intact && check.could_skip_wait(first) {
         link.look = look_again(link, must_write.then_some(verdict), node, timeouts).await?;
     }
     // Lets the wait of fenced locks run together with that of plain ones: see `marker.lua`.
-    if (must_write || is_young) && link.look.is_some() && link.info.always_master {
+    if (must_write || is_young) && link.look.is_some() && link.info.facts.always_master {
         link.date_master(&node.notifications, timeouts).await?;
     }
     Ok(())
@@ -61,7 +62,6 @@ async fn look_again(
     if questions::refusal_in(&replies[..replies.len() - 2], &key, &link.target).is_some() {
         return Ok(None);
     }
-    let drift = node.all.voters.borrow().witness(node.index).drift();
-    let lossless_for = questions::lossless_for(info, statistics, &link.target, drift);
-    Ok(Some(Look { lossless_for, ..questions::look(value, remaining, info, &link.target) }))
+    let lossless_uptime = Info::of(info).lossless_uptime(&Info::of(statistics));
+    Ok(Some(Look { lossless_uptime, ..questions::look(value, remaining, info, &link.target) }))
 }

@@ -1,4 +1,4 @@
-//! The [witness](crate::protocol::witness) on a real server.
+//! The [witness](crate::protocol::voter::witness) on a real server.
 //!
 //! | file | what it does |
 //! |---|---|

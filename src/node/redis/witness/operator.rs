@@ -10,14 +10,17 @@ use tokio::sync::oneshot::error::RecvError;
 use super::questions;
 use crate::node::facts::WitnessFacts;
 use crate::node::redis::context::NodeContext;
+use crate::node::redis::info::Info;
 use crate::node::redis::mailbox::Mailbox;
-use crate::protocol::witness::{Look, Verdict};
+use crate::protocol::voter::readiness::Use;
+use crate::protocol::voter::wait::WaitCause;
+use crate::protocol::voter::witness::{Look, Verdict};
 use crate::system::clock::{Clock, SystemClock};
 
 /// Returns what the next vote for a plain lock would find. Changes nothing.
 pub(crate) async fn facts(node: &NodeContext, mailbox: &Mailbox) -> Result<WitnessFacts, RecvError> {
-    let mut check = node.all.voters.borrow().witness(node.index).clone();
-    if !check.is_on() {
+    let mut check = node.readiness().witness().clone();
+    if !node.voter_settings().is_protected() {
         return Ok(WitnessFacts::Ready);
     }
     let (mut look, replies) = look(node, mailbox).await?;
@@ -29,17 +32,17 @@ pub(crate) async fn facts(node: &NodeContext, mailbox: &Mailbox) -> Result<Witne
     }
     if check.could_skip_wait(&look) {
         let statistics = mailbox.ask(questions::statistics()).await?;
-        look.lossless_for = questions::lossless_for(&replies[2], &statistics, &node.target, check.drift());
+        look.lossless_uptime = Info::of(&replies[2]).lossless_uptime(&Info::of(&statistics));
     }
     let now = SystemClock.now();
     let verdict = check.receive(now, &look);
-    let votes_from = check.waits().plain;
-    Ok(if votes_from <= now.max(node.all.voters.borrow().waits(node.index).after_restart) {
+    let (votes_from, cause) = (check.waits().plain, WaitCause::Witness(check.loss()));
+    Ok(if votes_from <= now.max(node.wait(Use::Read).from) {
         WitnessFacts::Ready
-    } else if node.all.is_read_only && verdict != Verdict::Intact {
-        WitnessFacts::Unwritten(check.loss())
+    } else if node.voter_settings().is_read_only && verdict != Verdict::Intact {
+        WitnessFacts::Unwritten(cause)
     } else {
-        WitnessFacts::Young { ready_in: votes_from.since(now), loss: check.loss() }
+        WitnessFacts::Young { ready_in: votes_from.since(now), cause }
     })
 }
 

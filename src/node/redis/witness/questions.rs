@@ -2,27 +2,18 @@
 //!
 //! None of them is a script, because Redis Cloud forbids `INFO` there.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use redis::{Cmd, Value as Wire};
 
 use crate::node::redis::address::target::Target;
 use crate::node::redis::codec::errors::refusal;
-use crate::protocol::restart_check::certain_uptime;
+use crate::node::redis::info::Info;
 use crate::protocol::text::quoted;
-use crate::protocol::time::{Drift, Ttl};
+use crate::protocol::time::Ttl;
+use crate::protocol::voter::witness::{Look, Verdict, WITNESS_LIFE, Witness};
 use crate::protocol::wire::{Refusal, Value};
-use crate::protocol::witness::{Look, ServerState, Verdict, WITNESS_LIFE, Witness};
 use crate::system::entropy::unique;
-
-/// `INFO commandstats` has a line for each of these once it was called. A reset removes the other lines.
-const SIGNS_OF_LOSS: [&str; 4] =
-    ["cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb", "cmdstat_config|resetstat"];
-
-/// Redis 8 adds the line for a flush only when it has freed the keys in the background, and never if the
-/// client has left by then. These fields show that work.
-const FREED_IN_THE_BACKGROUND: [&str; 2] = ["\nlazyfree_pending_objects:", "\nlazyfreed_objects:"];
 
 /// Asks for the value and the remaining time. `INFO` completes the look.
 pub(crate) fn read(key: &[u8]) -> [Cmd; 2] {
@@ -39,7 +30,7 @@ pub(crate) fn write(key: &[u8], look: &Look, verdict: Verdict, age: Duration) ->
     command
 }
 
-/// Asks for what [`lossless_for`] needs.
+/// Asks for what [`Info::lossless_uptime`] needs.
 pub(crate) fn statistics() -> Cmd {
     redis::cmd("INFO").arg("commandstats").take()
 }
@@ -55,40 +46,8 @@ pub(crate) fn look(value: &Wire, remaining: &Wire, info: &Wire, target: &Target)
         Wire::BulkString(value) => Some(Witness { value: Value::from_wire(value), age }),
         _ => None,
     };
-    let info = &*text_of(info);
-    let server = ServerState {
-        database: target.info().redis_settings().db(),
-        run_id: field(info, "\nrun_id:").map(Into::into),
-        evicted_keys: evicted_keys(info),
-        can_evict: field(info, "\nmaxmemory:") != Some("0")
-            && field(info, "\nmaxmemory_policy:") != Some("noeviction"),
-    };
-    Look { witness, server, lossless_for: None }
-}
-
-pub(crate) fn evicted_keys(info: &str) -> Option<u64> {
-    field(info, "\nevicted_keys:")?.parse().ok()
-}
-
-/// Returns [`Look::lossless_for`], from the replies to `INFO` and [`statistics`].
-pub(crate) fn lossless_for(
-    info: &Wire,
-    statistics: &Wire,
-    target: &Target,
-    drift: Drift,
-) -> Option<Duration> {
-    let (info, statistics) = (&*text_of(info), text_of(statistics));
-    let major_version: u32 = field(info, "\nredis_version:")?.split('.').next()?.parse().ok()?;
-    // Before 7.0, a reset looks like any other call of `CONFIG`. A hash slot can come from a flushed master.
-    let is_complete =
-        major_version >= 7 && target.cluster_part().is_none() && statistics.contains("cmdstat_");
-    let has_lost = evicted_keys(info) != Some(0)
-        || FREED_IN_THE_BACKGROUND.iter().any(|name| field(info, name).is_some_and(|count| count != "0"))
-        || SIGNS_OF_LOSS.iter().any(|sign| statistics.contains(sign));
-    let uptime = Duration::from_secs(field(info, "\nuptime_in_seconds:")?.parse().ok()?);
-    // Otherwise, the node waits for its restart anyway, with less rounding.
-    let time = if target.appendfsync_always() { certain_uptime(uptime, drift) } else { WITNESS_LIFE };
-    (is_complete && !has_lost).then_some(time)
+    let server = Info::of(info).server_state(target.info().redis_settings().db());
+    Look { witness, server, lossless_uptime: None }
 }
 
 /// Returns the first error among the replies about the witness.
@@ -108,19 +67,4 @@ pub(crate) fn refusal_in<'a>(
         }
         other => other,
     })
-}
-
-/// Empty for an error.
-pub(crate) fn text_of(reply: &Wire) -> Cow<'_, str> {
-    match reply {
-        Wire::BulkString(bytes) => String::from_utf8_lossy(bytes),
-        Wire::VerbatimString { text, .. } => text.into(),
-        _ => "".into(),
-    }
-}
-
-/// `start` is the name of the field between a newline and a colon. Unlike `InfoDict`, this allocates nothing.
-fn field<'a>(info: &'a str, start: &str) -> Option<&'a str> {
-    let rest = info.strip_prefix(&start[1..]).or_else(|| Some(info.split_once(start)?.1))?;
-    rest.lines().next()
 }

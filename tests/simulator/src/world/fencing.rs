@@ -13,6 +13,7 @@ use crate::protocol::fencing::marker::{Nonce, SharedConfig};
 use crate::protocol::fencing::recovery::MarkerRecovery;
 use crate::protocol::fencing::token::{FencingToken, Proposer};
 use crate::protocol::time::Instant;
+use crate::protocol::voter::readiness::Voters;
 use crate::protocol::wire::{Answer, Command, Intent, NodeAnswer, NodeIndex};
 use crate::scope::{Scope, Sort};
 
@@ -105,7 +106,9 @@ impl World {
     ) {
         let now = self.local(client);
         let mut actions = Vec::new();
-        let new_from = self.clients[client].voters.new_namespaces_from();
+        let links = self.clients[client].links.iter();
+        let new_from =
+            Voters(links.map(|link| link.voter.readiness().clone()).collect()).new_namespaces_from();
         let Some(fencing) = self.clients[client].fencing.as_mut() else { return };
         fencing.marker_recovery.allow_new_from(new_from);
         act(&mut fencing.marker_recovery, now, &mut actions);

@@ -195,7 +195,6 @@ impl NamelessHash for Client {
             ticket_clock: _,
             round_trip: _,
             links,
-            voters,
             reconnects,
             fencing,
             quirk,
@@ -235,8 +234,8 @@ impl NamelessHash for Client {
             attempts.hash(&mut all);
             quirk.hash_by_node(&mut all, &mut each);
         }
-        for (index, (link, node)) in links.iter().zip(&mut each).enumerate() {
-            voters.hash_node(index, node);
+        for (link, node) in links.iter().zip(&mut each) {
+            link.voter.hash(node);
             let state = match link.state {
                 LinkState::Down => 0_u8,
                 LinkState::Dialling(_) => 1,
@@ -264,7 +263,6 @@ impl NamelessHash for Server {
             process,
             history,
             always_master,
-            started_with_data,
             started_at,
             copy,
             former,
@@ -276,7 +274,7 @@ impl NamelessHash for Server {
             late: _,
         } = self;
         (dial, up, stalled, full, boot, process, history).hash(&mut all);
-        (always_master, started_with_data, started_at, copy, former, failover, statistics).hash(&mut all);
+        (always_master, started_at, copy, former, failover, statistics).hash(&mut all);
         store.hash_strict_part(&mut all);
         let key = store
             .entries()
@@ -307,7 +305,7 @@ impl NamelessHash for Wire {
         }
         for reply in answers {
             match reply {
-                Reply::Hello(info_reply) => (0_u8, info_reply).hash(&mut hasher),
+                Reply::Hello(server, promotion) => (0_u8, server, promotion).hash(&mut hasher),
                 Reply::Answer(answer) => (1_u8, answer).hash(&mut hasher),
                 Reply::Message => 2_u8.hash(&mut hasher),
                 Reply::Look { .. } => unreachable!("not folded"),
@@ -459,8 +457,7 @@ impl World {
         }
         let link = &self.clients[client].links[node];
         if link.state != LinkState::Down || link.wires > 0 || link.is_needed() {
-            self.clients[client].links[node] = Link::new();
-            self.clients[client].voters.reset(node);
+            self.clients[client].links[node] = Link::new(&self.scope);
             self.wires.retain(|wire| wire.id.client != client || wire.id.node != node);
         }
     }

@@ -11,6 +11,7 @@ use crate::protocol::claim::Claim;
 use crate::protocol::event::Phase;
 use crate::protocol::once::JobState;
 use crate::protocol::time::Instant;
+use crate::protocol::voter::readiness::Use;
 use crate::protocol::wire::NodeIndex;
 use crate::scope::StepWeights;
 
@@ -259,10 +260,10 @@ impl World {
             // A client that makes no more attempts does not need the votes of nodes.
             let asks_no_more = client.begun >= self.scope.most_claims && client.wish.iter().all(is_lost);
             if !asks_no_more {
-                for node in 0..self.servers.len() {
-                    consider(client.dial.when(client.voters.votes_from(node)));
+                for readiness in client.links.iter().map(|link| link.voter.readiness()) {
+                    consider(client.dial.when(readiness.for_use(Use::Plain).from));
                     if self.scope.uses_witness && client.fencing.is_some() {
-                        consider(client.dial.when(client.voters.waits(node).witness.fenced));
+                        consider(client.dial.when(readiness.for_use(Use::Fenced).from));
                     }
                 }
             }

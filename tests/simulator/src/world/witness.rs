@@ -1,4 +1,4 @@
-//! The [witness](crate::protocol::witness): a client looks at it behind each vote, and holds the answers back until
+//! The [witness](crate::protocol::voter::witness): a client looks at it behind each vote, and holds the answers back until
 //! the look has arrived. In production, `Checks` does this. Its quick checks are not simulated: each check is a look.
 
 use super::client::LinkState;
@@ -6,10 +6,9 @@ use super::network::{Reply, Request};
 use super::server::Server;
 use super::{WireId, World};
 use crate::mutant::Mutant;
-use crate::protocol::restart_check::certain_uptime;
-use crate::protocol::time::{Drift, Instant};
+use crate::protocol::time::Instant;
+use crate::protocol::voter::witness::{Look, ServerState, Verdict};
 use crate::protocol::wire::{LeaseId, Value};
-use crate::protocol::witness::{Look, ServerState, Verdict};
 
 /// A command about the witness.
 #[derive(Clone, Hash)]
@@ -36,14 +35,14 @@ impl Server {
     }
 
     /// Executes a command about the witness. The reply to a write tells a client nothing.
-    pub(super) fn check(&mut self, time: Instant, check: Check, drift: Drift) -> Option<Reply> {
+    pub(super) fn check(&mut self, time: Instant, check: Check) -> Option<Reply> {
         let witness = self.store.witness(time, World::NAMESPACE);
         match check {
             Check::Look { is_of_replacement } => {
                 let is_lossless = self.statistics == Statistics::default();
-                let lossless_for = is_lossless.then(|| certain_uptime(self.uptime(time), drift));
+                let lossless_uptime = is_lossless.then(|| self.uptime(time));
                 Some(Reply::Look {
-                    look: Look { witness, server: self.state(), lossless_for },
+                    look: Look { witness, server: self.state(), lossless_uptime },
                     is_of_replacement,
                 })
             }
@@ -86,9 +85,9 @@ impl World {
         let now = self.local(id.client);
         let client = &mut *self.clients[id.client];
         if self.scope.mutant == Some(Mutant::FirstUseAfterSeenWitness) {
-            client.voters.forget_witness(id.node);
+            client.links[id.node].voter.forget_witness();
         }
-        let verdict = client.voters.receive_look(id.node, now, &look);
+        let verdict = client.links[id.node].voter.receive_look(now, &look);
         let must_replace = !is_of_replacement && matches!(verdict, Verdict::Missing | Verdict::Outdated);
         let link = &mut client.links[id.node];
         link.witnesses += u32::from(must_replace);

@@ -13,8 +13,9 @@ use crate::node::redis::address::lookup::Address;
 use crate::node::redis::context::NodeContext;
 use crate::node::redis::safety_tests::{nodes, take_commands};
 use crate::node::redis::topology::discovery::establish;
-use crate::protocol::restart_check::{Identity, Promotion, RestartProtection};
 use crate::protocol::time::Instant;
+use crate::protocol::voter::facts::{Identity, Promotion};
+use crate::protocol::voter::settings::RestartProtection;
 use crate::system::clock::{Clock, SystemClock, sleep_until};
 use crate::system::sync::lock;
 

@@ -1,4 +1,5 @@
 use super::*;
+use crate::protocol::voter::settings::RestartProtection;
 
 /// `max_ttl` of 10 s, and its drift allowance.
 const WAIT: u64 = 10_102;
@@ -8,8 +9,12 @@ fn at(millis: u64) -> Instant {
     Instant::from_nanos(millis * 1_000_000)
 }
 
+fn settings() -> VoterSettings {
+    VoterSettings::new(RestartProtection::Strict, Ttl::from_millis(10_000), Drift::DEFAULT)
+}
+
 fn check() -> WitnessCheck {
-    WitnessCheck::new(Duration::from_millis(WAIT), Drift::DEFAULT)
+    WitnessCheck::new(settings())
 }
 
 fn server(evicted_keys: u64) -> ServerState {
@@ -20,15 +25,15 @@ fn server(evicted_keys: u64) -> ServerState {
 fn intact(server: ServerState, random: u128, age: u64) -> Look {
     let witness =
         Witness { value: server.new_witness(LeaseId(random)), age: Some(Duration::from_millis(age)) };
-    Look { witness: Some(witness), server, lossless_for: None }
+    Look { witness: Some(witness), server, lossless_uptime: None }
 }
 
 fn missing() -> Look {
-    Look { witness: None, server: server(0), lossless_for: None }
+    Look { witness: None, server: server(0), lossless_uptime: None }
 }
 
 fn lossless(look: Look) -> Look {
-    Look { lossless_for: Some(Duration::from_millis(OLD)), ..look }
+    Look { lossless_uptime: Some(Duration::from_millis(OLD)), ..look }
 }
 
 fn waits_of(check: &WitnessCheck) -> [Instant; 2] {
@@ -96,9 +101,16 @@ fn lossless_server_skips_only_the_first_wait_of_plain_locks() {
 /// The statistics of a durable server do not show a flush just before its restart.
 #[test]
 fn lossless_server_is_only_as_old_as_its_process() {
-    let mut check = check();
-    check.receive(at(0), &Look { lossless_for: Some(Duration::from_secs(2)), ..intact(server(0), 1, 0) });
-    assert_eq!(check.waits().plain, at(WAIT - 2_000));
+    let mut check = WitnessCheck::new(VoterSettings { is_durable: true, ..settings() });
+    check.receive(at(0), &Look { lossless_uptime: Some(Duration::from_secs(2)), ..intact(server(0), 1, 0) });
+    assert_eq!(check.waits().plain, at(WAIT - 988));
+}
+
+#[test]
+fn lossless_master_of_a_cluster_skips_no_wait() {
+    let mut check = WitnessCheck::new(VoterSettings { topology: Topology::Cluster, ..settings() });
+    check.receive(at(0), &lossless(intact(server(0), 1, 0)));
+    assert_eq!(check.waits().plain, at(WAIT));
 }
 
 #[test]
@@ -136,8 +148,7 @@ fn client_without_info_accepts_the_stamp_of_others() {
 
 #[test]
 fn allowed_eviction_skips_the_witness_only_where_keys_can_be_evicted() {
-    let mut check = check();
-    check.allow_eviction();
+    let mut check = WitnessCheck::new(VoterSettings { allows_eviction: true, ..settings() });
     let cannot_evict = Look { server: ServerState { can_evict: false, ..server(0) }, ..missing() };
     assert_eq!(check.receive(at(0), &cannot_evict), Verdict::Missing);
     assert_eq!(check.receive(at(1), &missing()), Verdict::Unused);

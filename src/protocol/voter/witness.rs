@@ -11,16 +11,17 @@
 //!
 //! # First use
 //!
-//! A server's statistics can prove that it has lost nothing since its start: see [`Look::lossless_for`]. A
+//! A server's statistics can prove that it has lost nothing since its start: see [`Look::lossless_uptime`]. A
 //! new witness then costs plain locks no wait. The statistics do not show `DEL`, so this shortcut never
 //! applies to fenced locks, or in a client that has seen another witness.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::time::{Drift, Instant, Ttl};
-use super::wire::{LeaseId, Value};
+use super::settings::{Topology, VoterSettings};
+use super::wait::Loss;
+use crate::protocol::time::{Drift, Instant, Ttl};
+use crate::protocol::wire::{LeaseId, Value};
 
 /// The time for which a witness is written. Part of the data format: the age is this minus the remaining
 /// time.
@@ -95,9 +96,8 @@ impl Witness {
 pub struct Look {
     pub witness: Option<Witness>,
     pub server: ServerState,
-    /// Set if the statistics, read behind the witness, show no eviction, flush, swap or reset. They cover only
-    /// the age of the process, so this is that age if the node votes at once after a restart.
-    pub lossless_for: Option<Duration>,
+    /// The uptime, if the statistics were read behind the witness, and show no sign of a loss.
+    pub lossless_uptime: Option<Duration>,
 }
 
 impl Look {
@@ -132,28 +132,6 @@ pub enum Verdict {
     Outdated,
     /// Nothing: the client accepts the losses of this node.
     Unused,
-}
-
-/// Why a witness is young.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Loss {
-    /// The first one that this client sees. This is normal in a new namespace.
-    Unknown,
-    Flush,
-    Eviction,
-}
-
-/// Both ways to use a server that evicts.
-pub const EVICTION_REMEDIES: &str = "set maxmemory-policy to noeviction, or set allow_eviction in the client and accept two holders and repeated jobs";
-
-impl fmt::Display for Loss {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Loss::Unknown => f.write_str("has no old witness key: the namespace is new, or was flushed"),
-            Loss::Flush => f.write_str("has lost its witness key, for example in a FLUSHDB"),
-            Loss::Eviction => write!(f, "has evicted keys: {EVICTION_REMEDIES}"),
-        }
-    }
 }
 
 /// Which answers of a node the witness lets count. They count if their command was sent at the given time or
@@ -193,10 +171,7 @@ impl Age {
 /// What a client knows about the witness of one node. It is kept when the client reconnects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WitnessCheck {
-    /// `max_ttl` plus the drift allowance. Zero without protection.
-    wait: Duration,
-    drift: Drift,
-    allows_eviction: bool,
+    settings: VoterSettings,
     known: Option<KnownWitness>,
     waits: WitnessWaits,
     loss: Loss,
@@ -213,27 +188,17 @@ struct KnownWitness {
 }
 
 impl WitnessCheck {
-    pub(super) fn new(wait: Duration, drift: Drift) -> Self {
-        let waits = WitnessWaits::default();
-        WitnessCheck { wait, drift, allows_eviction: false, known: None, waits, loss: Loss::Unknown }
+    pub(super) fn new(settings: VoterSettings) -> Self {
+        WitnessCheck { settings, known: None, waits: WitnessWaits::default(), loss: Loss::Unknown }
     }
 
-    pub(super) fn allow_eviction(&mut self) {
-        self.allows_eviction = true;
-    }
-
-    /// Returns whether the client must look at all.
-    pub fn is_on(&self) -> bool {
-        !self.wait.is_zero()
+    pub(super) fn settings(&self) -> &VoterSettings {
+        &self.settings
     }
 
     /// Returns whether data of this age is too young for votes.
     pub fn is_young(&self, age: Duration) -> bool {
-        age < self.wait
-    }
-
-    pub fn drift(&self) -> Drift {
-        self.drift
+        age < self.settings.wait()
     }
 
     pub fn waits(&self) -> WitnessWaits {
@@ -245,15 +210,15 @@ impl WitnessCheck {
         self.loss
     }
 
-    /// Returns whether [`Look::lossless_for`] could shorten the wait after this look.
+    /// Returns whether [`Look::lossless_uptime`] could shorten the wait after this look.
     pub fn could_skip_wait(&self, look: &Look) -> bool {
         let is_young = self.is_young(self.certain_age(look).unwrap_or_default());
-        self.known.is_none() && look.server.evicted_keys == Some(0) && is_young
+        self.may_be_first_use() && look.server.evicted_keys == Some(0) && is_young
     }
 
     /// Returns what [`receive`](Self::receive) would.
     pub fn judge(&self, now: Instant, look: &Look) -> Verdict {
-        if !self.is_on() || self.allows_eviction && look.server.can_evict {
+        if !self.settings.is_protected() || self.settings.allows_eviction && look.server.can_evict {
             return Verdict::Unused;
         }
         let Some(witness) = &look.witness else { return Verdict::Missing };
@@ -280,19 +245,18 @@ impl WitnessCheck {
         let intact = look.witness.as_ref().filter(|_| verdict == Verdict::Intact);
         // Otherwise, a new witness is about to be written.
         let age = Age { at: now, age: intact.and(self.certain_age(look)).unwrap_or_default() };
-        let old_from = age.reaches(self.wait);
+        let old_from = age.reaches(self.settings.wait());
         let is_known = intact.zip(self.known.as_ref()).is_some_and(|(new, known)| new.value == known.value);
         if is_known {
             self.waits.fenced = self.waits.fenced.min(old_from);
             self.waits.plain = self.waits.plain.min(old_from);
         } else {
-            let lossless_for = look.lossless_for.filter(|_| self.known.is_none()).unwrap_or_default();
             self.loss = self.cause_of_loss(now, &look.server);
             self.waits.fenced = old_from;
-            self.waits.plain = old_from.min(now + self.wait - lossless_for);
+            self.waits.plain = old_from.min(now + self.settings.wait() - self.lossless_for(look));
         }
         let forgotten = look.since_forgotten_eviction().filter(|_| look.server.can_evict);
-        let forgotten = forgotten.map(|time| Age { at: now, age: self.certain(time) });
+        let forgotten = forgotten.map(|time| Age { at: now, age: self.settings.certain_age(time) });
         self.waits.evictions_ended = look.server.has_evicted().then_some(age).or(forgotten);
         if let Some(witness) = intact {
             let (value, evicted_keys) = (witness.value.clone(), look.server.evicted_keys);
@@ -303,6 +267,12 @@ impl WitnessCheck {
         verdict
     }
 
+    /// Returns this check with a wait until the next regular look.
+    pub(super) fn refused_at(&self, now: Instant) -> Self {
+        let waits = WitnessWaits { plain: now + LOOK_EVERY, fenced: now + LOOK_EVERY, ..self.waits };
+        WitnessCheck { waits, ..self.clone() }
+    }
+
     fn refute_known(&mut self) {
         if let Some(known) = &mut self.known {
             known.is_refuted = true;
@@ -310,12 +280,23 @@ impl WitnessCheck {
     }
 
     fn certain_age(&self, look: &Look) -> Option<Duration> {
-        look.age().map(|age| self.certain(age))
+        look.age().map(|age| self.settings.certain_age(age))
     }
 
-    /// The clock of the node may be fast.
-    fn certain(&self, age: Duration) -> Duration {
-        age.saturating_sub(self.drift.allowance(Ttl::from_duration(age)))
+    /// A hash slot can come from a flushed master, which the statistics of this one do not show.
+    fn may_be_first_use(&self) -> bool {
+        self.known.is_none() && self.settings.topology != Topology::Cluster
+    }
+
+    /// Returns for how long the statistics exclude a loss.
+    fn lossless_for(&self, look: &Look) -> Duration {
+        match look.lossless_uptime.filter(|_| self.may_be_first_use()) {
+            None => Duration::ZERO,
+            // They do not show a flush just before a restart, after which this node votes at once.
+            Some(uptime) if self.settings.is_durable => self.settings.certain_uptime(uptime),
+            // The node waits for its restart anyway, with less rounding.
+            Some(_) => WITNESS_LIFE,
+        }
     }
 
     fn cause_of_loss(&self, now: Instant, server: &ServerState) -> Loss {
@@ -339,6 +320,8 @@ pub fn bootstrap_age(max_ttl: Ttl, drift: Drift) -> Duration {
     // One allowance is a part of the wait, and a client subtracts a slightly larger one from the age.
     max_ttl.as_duration() + drift.allowance(max_ttl) * 3
 }
+
+open_to_simulator!("witness.rs");
 
 #[cfg(test)]
 #[path = "witness_tests.rs"]

@@ -1,0 +1,25 @@
+use crate::protocol::voter::witness::{WitnessCheck, WitnessWaits};
+
+impl Voter {
+    /// Forgets the identity of the server, so that the client cannot notice a change.
+    pub fn forget_server(&mut self) {
+        self.restart_check = RestartCheck::new(*self.readiness.settings());
+    }
+
+    /// Forgets that the client has seen a witness on the node.
+    pub fn forget_witness(&mut self) {
+        self.readiness.witness = WitnessCheck::new(*self.readiness.settings());
+    }
+
+    /// Lets the node vote from this time on.
+    pub fn let_vote(&mut self, from: Instant) {
+        self.readiness.after_restart.from = from;
+    }
+}
+
+impl Readiness {
+    /// Changes from when the witness lets answers count.
+    pub fn witness_waits(&mut self) -> &mut WitnessWaits {
+        self.witness.waits_mut()
+    }
+}

@@ -1,0 +1,5 @@
+impl WitnessCheck {
+    pub fn waits_mut(&mut self) -> &mut WitnessWaits {
+        &mut self.waits
+    }
+}
