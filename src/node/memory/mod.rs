@@ -6,7 +6,7 @@
 //! | `process.rs` | the back end of `memory://`. It needs none of the files below |
 //! | `clock.rs` | the clock of a node, which can be wrong |
 //! | `host.rs` | the interface of simulated processes |
-//! | `witness.rs` | how clients detect flushes and evictions |
+//! | `voter.rs` | how clients detect restarts, flushes and evictions |
 //! | `server.rs` | one node, its connections and their faults |
 //! | `mod.rs` | the back end of tests: a group of nodes, and its clients |
 
@@ -29,7 +29,7 @@ mod in_flight;
 pub(crate) mod process;
 mod server;
 mod sweeper;
-mod witness;
+mod voter;
 
 pub use self::clock::Skew;
 pub use self::host::Partition;

@@ -27,7 +27,8 @@ use crate::protocol::fencing::marker::{Nonce, SharedConfig, VoteCheck};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::round::RoundId;
 use crate::protocol::time::{Drift, Ttl};
-use crate::protocol::voter::facts::{Promotion, ServerFacts};
+use crate::protocol::voter::facts::Promotion;
+use crate::protocol::voter::messages::Input;
 use crate::protocol::voter::settings::{RestartProtection, VoterSettings};
 use crate::protocol::wire::{
     Answer, Command, Intent, Key, NodeAnswer, NodeIndex, NotifyNext, Unknown, Usage, Value, Waiter,
@@ -199,7 +200,7 @@ async fn command_sent_during_the_restart_wait_gets_no_vote() {
         let mut rig = Rig::new();
         rig.send(&commands).await;
         let end_of_wait = SystemClock.now() + Duration::from_micros(1);
-        rig.dispatcher.voter.connected(end_of_wait, &ServerFacts::default(), None);
+        rig.dispatcher.voter.handle(end_of_wait, Input::Connected(Box::default()), &mut Vec::new());
         while SystemClock.now() < end_of_wait {}
         rig.reply(reply).await;
         assert_eq!(rig.answers()[0].votes_from, Some(end_of_wait), "{commands:?}");

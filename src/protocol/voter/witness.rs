@@ -114,11 +114,25 @@ impl Look {
         Value::from_wire(&[new.as_bytes(), format!("{SINCE_EVICTION}{}", time.as_secs()).as_bytes()].concat())
     }
 
+    /// Returns what the client must write after this verdict.
+    pub(super) fn replacement(&self, verdict: Verdict) -> Option<Box<Replacement>> {
+        matches!(verdict, Verdict::Missing | Verdict::Outdated)
+            .then(|| Box::new(Replacement { found: self.clone(), overwrites: verdict == Verdict::Outdated }))
+    }
+
     /// A restart or a failover resets the server's counter, but brings back no evicted record. So each
     /// witness passes this time on to the next.
     fn since_forgotten_eviction(&self) -> Option<Duration> {
         self.witness.as_ref().filter(|_| self.server.evicted_keys == Some(0))?.since_eviction()
     }
+}
+
+/// A witness that a client writes: the [new one](Look::new_witness) for what it has found.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Replacement {
+    pub found: Look,
+    /// `false` if the witness was missing, so that clients that start together see the same.
+    pub overwrites: bool,
 }
 
 /// What a client does after a [`Look`].
@@ -197,7 +211,7 @@ impl WitnessCheck {
     }
 
     /// Returns whether data of this age is too young for votes.
-    pub fn is_young(&self, age: Duration) -> bool {
+    pub(super) fn is_young(&self, age: Duration) -> bool {
         age < self.settings.wait()
     }
 

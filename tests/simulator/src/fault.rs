@@ -17,6 +17,9 @@ pub enum Fault {
     RestartEmpty(NodeIndex),
     /// A node restarts with the data of its last [copy](Fault::Copy), because the end of its log was lost.
     RestartStale(NodeIndex),
+    /// A node restarts with the data of its last [copy](Fault::Copy), behind a proxy. That keeps the connections of the clients
+    /// open, and leads their commands to the new process.
+    HiddenRestart(NodeIndex),
     /// The current data of a node is copied, to a replica or to an incomplete log.
     Copy(NodeIndex),
     /// The replica of a node takes over its address, with the data of the last [copy](Fault::Copy) and a long uptime.
@@ -113,6 +116,7 @@ impl Fault {
             self,
             Fault::RestartEmpty(_)
                 | Fault::RestartStale(_)
+                | Fault::HiddenRestart(_)
                 | Fault::Promote(_)
                 | Fault::Return(_)
                 | Fault::Replace(_)
@@ -148,6 +152,8 @@ pub enum FaultClass {
     Amnesia,
     /// Replicas, and restarts and promotions with old data.
     Staleness,
+    /// Restarts with old data that a proxy hides. Only clients with a witness notice them.
+    HiddenRestarts,
     /// Addresses that lead to another server, and servers that get the data of another one.
     Replacement,
     /// Sentinels promote replicas, and then return to the former masters. Clients learn when this happened.
@@ -228,6 +234,7 @@ impl fmt::Display for Fault {
             Fault::RestartWithMemory(node) => write!(f, "n{} restarts with its data", node + 1),
             Fault::RestartEmpty(node) => write!(f, "n{} restarts empty", node + 1),
             Fault::RestartStale(node) => write!(f, "n{} restarts with old data", node + 1),
+            Fault::HiddenRestart(node) => write!(f, "n{} restarts with old data behind a proxy", node + 1),
             Fault::Copy(node) => write!(f, "n{} is copied", node + 1),
             Fault::Promote(node) => write!(f, "the replica of n{} takes over", node + 1),
             Fault::Return(node) => write!(f, "the former master of n{} takes over again", node + 1),

@@ -155,6 +155,12 @@ pub fn random_with_lost_keys(seed: u64, most: usize) -> History {
     live(&scope, &mut Seeded::new(seed), most)
 }
 
+/// Runs a random history in which a proxy hides restarts.
+pub fn random_with_hidden_restarts(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_hidden_restarts(seed));
+    live(&scope, &mut Seeded::new(seed), most)
+}
+
 /// Runs a random history in which clients run a job once.
 pub fn random_with_jobs(seed: u64, most: usize) -> History {
     let scope = Arc::new(Scope::drawn_with_jobs(seed));
@@ -473,7 +479,7 @@ impl Life {
             Step::Break { client, node } if self.world.is_stranded(client, node) => Some(2),
             Step::Connect { .. } => Some(3),
             Step::Take { .. } => Some(4),
-            Step::Tick { .. } => Some(5),
+            Step::Tick { .. } | Step::WakeVoter { .. } => Some(5),
             Step::EndJob { .. } => Some(6),
             Step::Release { .. } => Some(7),
             _ => None,

@@ -48,7 +48,7 @@ const fn mode(option: &'static str, help: &'static str, history: fn(u64, usize) 
 }
 
 #[rustfmt::skip]
-const MODES: [Mode; 14] = [
+const MODES: [Mode; 15] = [
     mode("--plain", "locks without fencing tokens (the default)",
         |seed, steps| random(seed, FaultClass::for_plain_locks(seed), None, steps)),
     mode("--fences", "locks with fencing tokens",
@@ -66,6 +66,7 @@ const MODES: [Mode; 14] = [
     mode("--slow", "most replies take longer than the node timeout", history::random_with_slow_quorum),
     mode("--hard-timeout", "the same, with the node timeout as a hard limit", history::random_with_hard_timeout),
     mode("--lost-keys", "nodes are often flushed, evict keys, or restart empty", history::random_with_lost_keys),
+    mode("--hidden-restarts", "nodes restart with old data behind a proxy", history::random_with_hidden_restarts),
 ];
 
 fn main() -> ExitCode {

@@ -74,6 +74,8 @@ pub struct Scope {
     pub answers_at_once: bool,
     /// Whether clients look at the witness. Otherwise they have `allow_eviction`.
     pub uses_witness: bool,
+    /// Whether the timers of voters run. Otherwise, clients send no probes, and look only behind votes and in the calm phase.
+    pub wakes_voters: bool,
     /// Whether the nodes have no witness at the start. Otherwise they have an old one.
     pub is_first_use: bool,
     /// Whether a look arrives in a step of its own, and not together with the command before it.
@@ -237,6 +239,7 @@ impl Scope {
             mutant,
             forbids_two_holders: true,
             uses_witness,
+            wakes_voters: false,
             is_first_use: about_witness.percent(15),
             splits_batches: about_witness.percent(30),
             connects_late,
@@ -291,6 +294,19 @@ impl Scope {
         }
         scope.lose_keys_often(seed);
         scope
+    }
+
+    /// Draws a scope in which a proxy hides restarts. Some seeds have fenced locks, jobs or readers.
+    pub fn drawn_with_hidden_restarts(seed: u64) -> Scope {
+        let mut scope = Scope::drawn_with_lost_keys(seed);
+        scope.hide_restarts();
+        scope
+    }
+
+    pub(super) fn hide_restarts(&mut self) {
+        self.wakes_voters = true;
+        self.weather.faults =
+            vec![(FaultClass::HiddenRestarts, 3), (FaultClass::Cuts, 1), (FaultClass::Pauses, 1)];
     }
 
     fn lose_keys_often(&mut self, seed: u64) {
@@ -789,6 +805,7 @@ impl Small {
             mutant,
             forbids_two_holders: true,
             uses_witness: self.uses_witness,
+            wakes_voters: false,
             is_first_use: false,
             splits_batches: !self.answers_at_once,
             connects_late: false,

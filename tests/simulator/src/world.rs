@@ -1,5 +1,5 @@
-//! Simulates clients, nodes, their clocks, and the network between them, one step at a time. The claims, the store, the restart
-//! protection, the judgement of the witness and the pending releases are production code. Only the world around them is simulated.
+//! Simulates clients, nodes, their clocks, and the network between them, one step at a time. The claims, the store, the voters
+//! and the pending releases are production code. Only the world around them is simulated.
 //!
 //! Nothing here is random: [`offers`](World::offers) lists the possible steps, and [`perform`](World::perform) takes one. Time
 //! passes only in [`Step::Pass`] and [`Fault::Freeze`](super::fault::Fault::Freeze). All other steps take no time, so a delay is
@@ -13,7 +13,7 @@ mod network;
 mod offers;
 mod server;
 mod step;
-mod witness;
+mod voter;
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -107,11 +107,12 @@ impl World {
                     self.notes.push(Note::Woken { client });
                 }
             }
+            Step::WakeVoter { client, node } => self.wake_voter(client, node),
             Step::Take { client } => self.take(client),
             Step::EndJob { client } => self.end_job(client),
             Step::Extend { client } => self.extend(client),
             Step::Alarm { client } => self.alarm(client),
-            Step::Look => self.send_regular_looks(),
+            Step::Look => self.check_all_witnesses(),
             Step::Release { client } => self.tell(client, &Event::Release),
             Step::HandOff { client } => self.hand_off(client),
             Step::Abandon { client } => self.tell(client, &Event::Abandon),

@@ -49,12 +49,13 @@ use crate::node::redis::context::NodeContext;
 use crate::node::redis::messages::Notifications;
 use crate::node::redis::progress::Step;
 use crate::node::redis::timeouts::Timeouts;
-use crate::node::redis::transport::handshake::link_to;
+use crate::node::redis::transport::handshake::{greet, link_to};
 use crate::node::redis::transport::link::Link;
 use crate::node::redis::transport::questions::HandshakeError;
-use crate::node::redis::witness::first_look;
 use crate::protocol::time::Instant;
+use crate::protocol::voter::Voter;
 use crate::protocol::voter::facts::Promotion;
+use crate::protocol::voter::messages::Greeting;
 use crate::system::clock::{Clock, SystemClock, strict_timeout_at};
 use crate::system::sync::lock;
 
@@ -128,12 +129,15 @@ pub(crate) struct Established {
 }
 
 /// Makes one attempt to connect to a node: finds its server first, if the address can change.
-pub(crate) async fn establish(context: &NodeContext) -> Result<Established, HandshakeError> {
+pub(crate) async fn establish(
+    context: &NodeContext,
+    voter: &mut Voter,
+) -> Result<Established, HandshakeError> {
     let notifications = &context.notifications;
     let timeouts = context.timeouts.within(context.timeouts.max_attempt());
     let node = &context.wait_for_login(context.target.for_attempt(timeouts.hard_limit())).await?;
     let Some(directory) = node.directory() else {
-        let mut link = link_to(node, timeouts, context).await?;
+        let (mut link, greeting) = link_to(node, timeouts, context).await?;
         if link.info.mode.as_deref() == Some("cluster") {
             let address = node.as_cluster();
             let unfit = Some(format!(
@@ -146,14 +150,20 @@ pub(crate) async fn establish(context: &NodeContext) -> Result<Established, Hand
         if context.voter_settings().is_protected() {
             allow_for_former_master(&mut link);
         }
-        first_look::complete(&mut link, context, timeouts).await?;
+        let greeting = Greeting {
+            promotion: link.promotion,
+            usable_from: link.former_left_at.or(link.settled_at),
+            ..greeting
+        };
+        greet(&mut link, greeting, voter, timeouts, context).await?;
         link.confirm_route(timeouts).await?;
         return Ok(Established { link, master: None, unfit: None });
     };
-    let attempt = || link_to_master(node, directory, timeouts, context);
-    match attempt().await? {
+    match link_to_master(node, directory, timeouts, context, voter).await? {
         // A stall of the servers outlasts a confirmation, although the master stays the same.
-        Err(Unconfirmed(_)) if !timeouts.is_hard_limit => attempt().await?,
+        Err(Unconfirmed(_)) if !timeouts.is_hard_limit => {
+            link_to_master(node, directory, timeouts, context, voter).await?
+        }
         result => result,
     }
     .map_err(|Unconfirmed(reason)| HandshakeError::Because(reason))
@@ -167,6 +177,7 @@ async fn link_to_master(
     directory: &Directory,
     timeouts: Timeouts,
     context: &NodeContext,
+    voter: &mut Voter,
 ) -> Result<Result<Established, Unconfirmed>, HandshakeError> {
     let notifications = &context.notifications;
     node.progress().set(Step::Discovery);
@@ -176,7 +187,7 @@ async fn link_to_master(
     let failed_at_server = |error: HandshakeError| error.map_reason(at_server);
     let has_other_masters = !master.is_only_one();
     let linked = async {
-        let mut link = link_to(&server, timeouts, context).await.map_err(failed_at_server)?;
+        let (mut link, greeting) = link_to(&server, timeouts, context).await.map_err(failed_at_server)?;
         if link.info.other_role().is_some() {
             return Err(HandshakeError::Because(at_server("is no longer the master")));
         }
@@ -196,7 +207,12 @@ async fn link_to_master(
                 settled_promotion(part, &mut link, notifications, timeouts).await.map_err(failed_at_server)?
             }
         };
-        first_look::complete(&mut link, context, timeouts).await.map_err(failed_at_server)?;
+        let greeting = Greeting {
+            promotion: link.promotion,
+            usable_from: link.former_left_at.or(link.settled_at),
+            ..greeting
+        };
+        greet(&mut link, greeting, voter, timeouts, context).await.map_err(failed_at_server)?;
         Ok((link, None))
     };
     let (link, unfit) = tokio::select! {

@@ -14,7 +14,7 @@ use crate::node::redis::info::Info;
 use crate::node::redis::mailbox::Mailbox;
 use crate::protocol::voter::readiness::Use;
 use crate::protocol::voter::wait::WaitCause;
-use crate::protocol::voter::witness::{Look, Verdict};
+use crate::protocol::voter::witness::{Look, Replacement, Verdict};
 use crate::system::clock::{Clock, SystemClock};
 
 /// Returns what the next vote for a plain lock would find. Changes nothing.
@@ -48,9 +48,10 @@ pub(crate) async fn facts(node: &NodeContext, mailbox: &Mailbox) -> Result<Witne
 
 /// Writes a witness that looks `age` old, unless the present one is older. Jobs rely on that one's age.
 pub(crate) async fn backdate(node: &NodeContext, mailbox: &Mailbox, age: Duration) -> Result<(), RecvError> {
-    let (look, _) = look(node, mailbox).await?;
-    if look.age().is_none_or(|present| present < age) {
-        let write = questions::write(&node.notifications.witness(), &look, Verdict::Outdated, age);
+    let (found, _) = look(node, mailbox).await?;
+    if found.age().is_none_or(|present| present < age) {
+        let write =
+            questions::write(&node.notifications.witness(), &Replacement { found, overwrites: true }, age);
         mailbox.ask(write).await?;
     }
     Ok(())
@@ -60,5 +61,5 @@ pub(crate) async fn backdate(node: &NodeContext, mailbox: &Mailbox, age: Duratio
 async fn look(node: &NodeContext, mailbox: &Mailbox) -> Result<(Look, Vec<Wire>), RecvError> {
     let commands = questions::read(&node.notifications.witness()).into_iter().chain([redis::cmd("INFO")]);
     let replies = try_join_all(commands.map(|command| mailbox.ask(command))).await?;
-    Ok((questions::look(&replies[0], &replies[1], &replies[2], &node.target), replies))
+    Ok((questions::look(&replies[0], &replies[1], &Info::of(&replies[2]), &node.target), replies))
 }

@@ -11,6 +11,12 @@ impl Voter {
         self.readiness.witness = WitnessCheck::new(*self.readiness.settings());
     }
 
+    /// When the check was sent whose reply comes next.
+    pub fn oldest_check_sent_at(&self) -> Option<Instant> {
+        let Connection::Open(open) = &self.connection else { return None };
+        open.checks.oldest_sent_at()
+    }
+
     /// Lets the node vote from this time on.
     pub fn let_vote(&mut self, from: Instant) {
         self.readiness.after_restart.from = from;

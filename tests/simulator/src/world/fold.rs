@@ -270,6 +270,8 @@ impl NamelessHash for Server {
             store,
             statistics,
             precision: _,
+            // Only clients with a witness, and those of a promoted master, ask for it.
+            dated: _,
             had_record: _,
             late: _,
         } = self;
@@ -290,12 +292,13 @@ impl NamelessHash for Wire {
     fn hash_without_names(&self) -> u64 {
         let mut hasher = hasher();
         // Worlds with a witness are not folded.
-        let Wire { id: _, boot, broken, requests, open, answers, held: _, is_replacing: _ } = self;
+        // Without a proxy, `boot` determines the process.
+        let Wire { id: _, boot, process: _, broken, requests, open, answers, held: _ } = self;
         (boot, broken, requests.len(), open.len(), answers.len()).hash(&mut hasher);
         for request in requests {
             match request {
                 Request::Hello => 0_u8.hash(&mut hasher),
-                Request::Check(_) => unreachable!("not folded"),
+                Request::Question(_) => unreachable!("not folded"),
                 Request::Command(command) => hash_command(command, &mut hasher),
             }
         }
@@ -305,10 +308,10 @@ impl NamelessHash for Wire {
         }
         for reply in answers {
             match reply {
-                Reply::Hello(server, promotion) => (0_u8, server, promotion).hash(&mut hasher),
+                Reply::Hello(greeting) => (0_u8, greeting).hash(&mut hasher),
                 Reply::Answer(answer) => (1_u8, answer).hash(&mut hasher),
                 Reply::Message => 2_u8.hash(&mut hasher),
-                Reply::Look { .. } => unreachable!("not folded"),
+                Reply::Checked(_) | Reply::Dated(_) => unreachable!("not folded"),
             }
         }
         hasher.finish()

@@ -91,6 +91,9 @@ impl World {
             offer(weather.wake, Step::Tick { client: index });
         }
         for (node, link) in client.links.iter().enumerate() {
+            if self.scope.wakes_voters && now >= link.voter.wake_at() {
+                offer(weather.wake, Step::WakeVoter { client: index, node });
+            }
             match link.state {
                 // This connection has no further effect.
                 _ if self.is_over_between(index, node) => {}
@@ -162,6 +165,10 @@ impl World {
                     }
                 }
                 FaultClass::Staleness if server.copy.is_some() => offer(Fault::RestartStale(node)),
+                FaultClass::HiddenRestarts if server.up => {
+                    offer(Fault::Copy(node));
+                    offer(Fault::HiddenRestart(node));
+                }
                 FaultClass::Failovers if server.up => {
                     offer(Fault::Copy(node));
                     if server.copy.is_some() {
@@ -257,6 +264,9 @@ impl World {
                 }
             }
             consider(client.dial.when(client.is_due_at()));
+            if self.scope.wakes_voters {
+                client.links.iter().for_each(|link| consider(client.dial.when(link.voter.wake_at())));
+            }
             // A client that makes no more attempts does not need the votes of nodes.
             let asks_no_more = client.begun >= self.scope.most_claims && client.wish.iter().all(is_lost);
             if !asks_no_more {

@@ -30,6 +30,13 @@ pub enum Step {
         /// The client.
         client: ClientIndex,
     },
+    /// The client wakes its voter for a node, if the scope [has such timers](crate::scope::Scope::wakes_voters).
+    WakeVoter {
+        /// The client.
+        client: ClientIndex,
+        /// The node.
+        node: NodeIndex,
+    },
     /// The caller receives the lock. Until this step, the claim has won the lock, but the task of the caller has not run.
     Take {
         /// The client.
@@ -216,6 +223,9 @@ impl fmt::Display for Step {
             }
             Step::Begin { client, .. } => write!(f, "c{} wants the lock", client + 1),
             Step::Tick { client } => write!(f, "c{} is woken", client + 1),
+            Step::WakeVoter { client, node } => {
+                write!(f, "the voter of c{} for n{} is woken", client + 1, node + 1)
+            }
             Step::Take { client } => write!(f, "c{} takes the lock in hand", client + 1),
             Step::EndJob { client } => write!(f, "the job of c{} ends", client + 1),
             Step::Extend { client } => write!(f, "c{} extends by hand", client + 1),

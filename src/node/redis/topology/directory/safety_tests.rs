@@ -12,8 +12,10 @@ use super::{CONFIRMED_FOR, DirectoryServer, Group, LIST_LASTS, SETTLED};
 use crate::node::redis::address::lookup::Address;
 use crate::node::redis::context::NodeContext;
 use crate::node::redis::safety_tests::{nodes, take_commands};
-use crate::node::redis::topology::discovery::establish;
+use crate::node::redis::topology::discovery::{self, Established};
+use crate::node::redis::transport::questions::HandshakeError;
 use crate::protocol::time::Instant;
+use crate::protocol::voter::Voter;
 use crate::protocol::voter::facts::{Identity, Promotion};
 use crate::protocol::voter::settings::RestartProtection;
 use crate::system::clock::{Clock, SystemClock, sleep_until};
@@ -168,6 +170,10 @@ async fn cluster(size: usize) -> Vec<Arc<Fake>> {
 
 fn node(address: &str) -> Arc<NodeContext> {
     nodes(&[address], RestartProtection::Off).remove(0)
+}
+
+async fn establish(node: &NodeContext) -> Result<Established, HandshakeError> {
+    discovery::establish(node, &mut Voter::new(node.voter_settings())).await
 }
 
 fn node_at(member: &Fake) -> Arc<NodeContext> {

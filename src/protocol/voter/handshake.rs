@@ -1,0 +1,55 @@
+//! The questions before a connection carries commands, so that `connect` knows how long the node must wait. An
+//! old master with an intact witness gets none.
+
+use super::messages::{Check, CheckReply, Greeting, Output};
+use super::witness::{Verdict, WitnessCheck};
+use crate::protocol::time::Instant;
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Handshake {
+    /// With the replies so far.
+    pub(super) greeting: Greeting,
+    needs_look: bool,
+    needs_date: bool,
+}
+
+impl Handshake {
+    pub(super) fn begin(
+        now: Instant,
+        greeting: Greeting,
+        witness: &WitnessCheck,
+        out: &mut Vec<Output>,
+    ) -> Self {
+        let (mut needs_look, mut needs_date) = (false, false);
+        if let Some(look) = &greeting.look {
+            let verdict = witness.judge(now, look);
+            let replacement = look.replacement(verdict);
+            let has_young_part =
+                [greeting.server.uptime, look.age()].into_iter().flatten().any(|age| witness.is_young(age));
+            // Lets the wait of fenced locks run together with that of plain ones: see `marker.lua`.
+            needs_date = (replacement.is_some() || has_young_part) && greeting.server.always_master;
+            needs_look =
+                replacement.is_some() || verdict == Verdict::Intact && witness.could_skip_wait(look);
+            out.extend(needs_look.then_some(Output::Ask(Check::Look { replacement, has_statistics: true })));
+        }
+        out.extend(needs_date.then_some(Output::DateMaster));
+        Handshake { greeting, needs_look, needs_date }
+    }
+
+    /// If the server refuses the witness, the handshake has no look, and the first vote reports the refusal.
+    pub(super) fn receive_look(&mut self, reply: CheckReply) {
+        self.needs_look = false;
+        self.greeting.look = match reply {
+            CheckReply::Look { look, refusal: None, .. } => Some(look),
+            _ => None,
+        };
+    }
+
+    pub(super) fn receive_date(&mut self) {
+        self.needs_date = false;
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        !self.needs_look && !self.needs_date
+    }
+}

@@ -1,0 +1,94 @@
+//! What goes into a [`Voter`](super::Voter), and what comes out.
+
+use super::facts::{Promotion, ServerFacts};
+use super::witness::{Look, Replacement};
+use crate::protocol::time::Instant;
+use crate::protocol::wire::{Refusal, Value};
+
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// A new connection has its first replies. It carries no commands before the voter has no question left.
+    Connected(Box<Greeting>),
+    /// The server of a new connection can never vote. Its age does not count, because it may be the server of
+    /// another node.
+    Unfit(ServerFacts),
+    /// Commands were written that [need the witness](crate::protocol::wire::Command::needs_witness).
+    VotesSent,
+    /// The reply to the oldest [`Output::Ask`].
+    Checked(CheckReply),
+    /// The reply to [`Output::DateMaster`]. `None` if the server has refused it.
+    Dated(Option<Promotion>),
+    /// [`wake_at`](super::Voter::wake_at) has passed.
+    Tick,
+    Disconnected,
+}
+
+/// The first replies on a connection.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct Greeting {
+    pub server: ServerFacts,
+    /// Set if the client [uses the witness](super::settings::VoterSettings::uses_witness).
+    pub look: Option<Look>,
+    pub promotion: Option<Promotion>,
+    /// Until this time, other clients may still use a former master.
+    pub usable_from: Option<Instant>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Write this check at once, behind all commands so far.
+    Ask(Check),
+    /// Ask for how long clients have known this master. The first one that asks stores the time on the server.
+    DateMaster,
+    /// Pass on all held answers. The [readiness](super::Voter::readiness) says which of them count.
+    Deliver,
+    /// The server refuses the witness, so no held answer is a vote.
+    Refuse(Refusal),
+    /// Close the connection, and drop the held answers. Only a reconnect can decide when its server votes.
+    Leave(Departure),
+}
+
+/// Commands about the [witness](super::witness).
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Check {
+    /// Reads its value, and perhaps the number of evicted keys.
+    Quick { has_evictions: bool },
+    /// Reads its value, its age and `INFO`.
+    Look {
+        /// Written first.
+        replacement: Option<Box<Replacement>>,
+        /// Read last: a loss before the look is in the statistics, and a later one removes the witness.
+        has_statistics: bool,
+    },
+}
+
+#[derive(Clone, Debug, Hash)]
+pub enum CheckReply {
+    Quick {
+        witness: Option<Value>,
+        evicted_keys: Option<u64>,
+    },
+    Look {
+        look: Look,
+        /// The first refusal of a command about the witness.
+        refusal: Option<Refusal>,
+    },
+    /// The server refuses `INFO` for the moment.
+    Busy(Refusal),
+}
+
+/// Why a client leaves its server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    OtherProcess,
+}
+
+impl Departure {
+    pub fn in_words(self) -> &'static str {
+        match self {
+            Departure::OtherProcess => {
+                "no longer reports the same run_id: it may have restarted behind a proxy"
+            }
+        }
+    }
+}
