@@ -59,7 +59,7 @@ impl NodeView<'_> {
             }
             Output::DateMaster => Some(Input::Dated(None)),
             Output::Deliver => None,
-            Output::Refuse(_) | Output::Leave(_) => {
+            Output::Probe | Output::Refuse(_) | Output::Leave(_) => {
                 unreachable!("the node refuses nothing, has no replica, and outlives its connections")
             }
         }

@@ -11,7 +11,8 @@ use tokio::time::timeout;
 
 use super::address::target::Target;
 use super::context::{AllNodes, NodeContext};
-use super::dispatcher::{Dispatcher, Ending};
+use super::dispatcher::Dispatcher;
+use super::ending::Ending;
 use super::mailbox::Mailbox;
 use super::messages::{Notifications, Watched};
 use super::owners::ServerOwners;
@@ -28,7 +29,7 @@ use crate::protocol::quorum::Quorum;
 use crate::protocol::round::RoundId;
 use crate::protocol::time::{Drift, Ttl};
 use crate::protocol::voter::facts::Promotion;
-use crate::protocol::voter::messages::Input;
+use crate::protocol::voter::messages::{Greeting, Input};
 use crate::protocol::voter::settings::{RestartProtection, VoterSettings};
 use crate::protocol::wire::{
     Answer, Command, Intent, Key, NodeAnswer, NodeIndex, NotifyNext, Unknown, Usage, Value, Waiter,
@@ -119,6 +120,7 @@ impl Rig {
         let (_, state) = state::channels(node.target.progress().clone());
         let mut dispatcher = Dispatcher::new(node.clone(), mailbox.clone(), state.connection);
         let (link, server) = link(&node);
+        dispatcher.voter.handle(SystemClock.now(), Input::Connected(Box::default()), &mut Vec::new());
         dispatcher.begin_connection(link, None, false);
         Rig { node, mailbox, dispatcher, server, answers: Arc::default() }
     }
@@ -126,6 +128,7 @@ impl Rig {
     fn reconnect(&mut self, ending: Ending, shared_master: Option<&str>) {
         self.dispatcher.end_connection(ending);
         let (link, server) = link(&self.node);
+        self.dispatcher.voter.handle(SystemClock.now(), Input::Connected(Box::default()), &mut Vec::new());
         self.dispatcher.begin_connection(link, shared_master.map(Into::into), true);
         self.server = server;
     }
@@ -226,8 +229,10 @@ async fn second_vote_on_a_master_grants_and_renews_nothing() {
 #[tokio::test(start_paused = true)]
 async fn check_of_a_marker_names_the_last_failover() {
     let mut rig = Rig::new();
-    let (mut link, server) = link(&rig.node);
-    link.promotion = Some(Promotion { age: Duration::ZERO, epoch: 4711 });
+    let greeting =
+        Greeting { promotion: Some(Promotion { age: Duration::ZERO, epoch: 4711 }), ..Greeting::default() };
+    let (link, server) = link(&rig.node);
+    rig.dispatcher.voter.handle(SystemClock.now(), Input::Connected(Box::new(greeting)), &mut Vec::new());
     rig.dispatcher.begin_connection(link, None, true);
     rig.server = server;
     let calls = rig.send(&[check_marker()]).await;

@@ -128,7 +128,7 @@ impl Checks {
                 }
             }
             CheckReply::Busy(refusal) => self.refuse(now, refusal, out),
-            CheckReply::Look { look, refusal: Some(refusal) }
+            CheckReply::Look { look, refusal: Some(refusal), .. }
                 if witness.judge(now, &look) != Verdict::Unused =>
             {
                 self.refuse(now, refusal, out);

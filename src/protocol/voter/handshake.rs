@@ -1,7 +1,9 @@
 //! The questions before a connection carries commands, so that `connect` knows how long the node must wait. An
 //! old master with an intact witness gets none.
 
+use super::facts::Promotion;
 use super::messages::{Check, CheckReply, Greeting, Output};
+use super::settings::Topology;
 use super::witness::{Verdict, WitnessCheck};
 use crate::protocol::time::Instant;
 
@@ -32,6 +34,8 @@ impl Handshake {
                 replacement.is_some() || verdict == Verdict::Intact && witness.could_skip_wait(look);
             out.extend(needs_look.then_some(Output::Ask(Check::Look { replacement, has_statistics: true })));
         }
+        needs_date |=
+            greeting.server.promoted().is_some() && witness.settings().topology != Topology::Sentinels;
         out.extend(needs_date.then_some(Output::DateMaster));
         Handshake { greeting, needs_look, needs_date }
     }
@@ -45,8 +49,11 @@ impl Handshake {
         };
     }
 
-    pub(super) fn receive_date(&mut self) {
+    pub(super) fn receive_date(&mut self, promotion: Option<Promotion>) {
         self.needs_date = false;
+        if self.greeting.server.promoted().is_some() {
+            self.greeting.promotion = promotion;
+        }
     }
 
     pub(super) fn is_complete(&self) -> bool {

@@ -1,6 +1,6 @@
 //! What goes into a [`Voter`](super::Voter), and what comes out.
 
-use super::facts::{Promotion, ServerFacts};
+use super::facts::{Promotion, Replication, ServerFacts};
 use super::witness::{Look, Replacement};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Refusal, Value};
@@ -12,14 +12,24 @@ pub enum Input {
     /// The server of a new connection can never vote. Its age does not count, because it may be the server of
     /// another node.
     Unfit(ServerFacts),
+    /// Commands are about to be written. They must wait while the voter [delays them](super::Voter::delays_commands).
+    CommandsReady,
     /// Commands were written that [need the witness](crate::protocol::wire::Command::needs_witness).
     VotesSent,
     /// The reply to the oldest [`Output::Ask`].
     Checked(CheckReply),
     /// The reply to [`Output::DateMaster`]. `None` if the server has refused it.
     Dated(Option<Promotion>),
+    /// The end of an [`Output::Probe`].
+    Probed {
+        began_at: Instant,
+        /// `None` if it has failed.
+        found: Option<Replication>,
+    },
     /// [`wake_at`](super::Voter::wake_at) has passed.
-    Tick,
+    Tick {
+        holds_locks: bool,
+    },
     Disconnected,
 }
 
@@ -29,9 +39,12 @@ pub struct Greeting {
     pub server: ServerFacts,
     /// Set if the client [uses the witness](super::settings::VoterSettings::uses_witness).
     pub look: Option<Look>,
+    /// As the Sentinels report it.
     pub promotion: Option<Promotion>,
-    /// Until this time, other clients may still use a former master.
-    pub usable_from: Option<Instant>,
+    /// The server is the only master of a Redis Cluster.
+    pub is_only_master: bool,
+    /// Before the address was looked up.
+    pub opened_at: Instant,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +53,8 @@ pub enum Output {
     Ask(Check),
     /// Ask for how long clients have known this master. The first one that asks stores the time on the server.
     DateMaster,
+    /// Ask on a new connection which server has the address now.
+    Probe,
     /// Pass on all held answers. The [readiness](super::Voter::readiness) says which of them count.
     Deliver,
     /// The server refuses the witness, so no held answer is a vote.
@@ -70,6 +85,7 @@ pub enum CheckReply {
     },
     Look {
         look: Look,
+        replication: Replication,
         /// The first refusal of a command about the witness.
         refusal: Option<Refusal>,
     },
@@ -81,6 +97,12 @@ pub enum CheckReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
     OtherProcess,
+    /// A probe has found a successor.
+    Replaced,
+    /// A master of a cluster has not [settled](super::takeover::SETTLED).
+    JustPromoted,
+    /// The same, by the memory of this client.
+    Undated,
 }
 
 impl Departure {
@@ -88,6 +110,13 @@ impl Departure {
         match self {
             Departure::OtherProcess => {
                 "no longer reports the same run_id: it may have restarted behind a proxy"
+            }
+            Departure::Replaced => "was replaced: its address now leads to a promoted replica",
+            Departure::JustPromoted => {
+                "was promoted less than 2 s ago, so other clients may still use the former master"
+            }
+            Departure::Undated => {
+                "was promoted but has not stored when: wait 2 s. Only if this recurs without a failover, check the ACL permissions in docs/servers.md, such as +hmget and +hset"
             }
         }
     }

@@ -11,15 +11,21 @@
 //! | `restart.rs` | judges the process after each connect |
 //! | `witness.rs` | judges the key that shows the losses of a running process |
 //! | `handshake.rs`, `checks.rs` | when that key is read and written: after a connect, and behind votes |
+//! | `successor.rs`, `takeover.rs` | when clients leave a former master, and what its successor waits for |
 //! | `model.rs` | the server's side, without Redis |
 
+use std::sync::Arc;
+
 use self::checks::{Checks, rests_on_intact_data};
-use self::facts::ServerFacts;
+use self::facts::{Replication, ServerFacts};
 use self::handshake::Handshake;
-use self::messages::{CheckReply, Departure, Input, Output};
+use self::messages::{CheckReply, Departure, Greeting, Input, Output};
 use self::readiness::Readiness;
 use self::restart::RestartCheck;
-use self::settings::VoterSettings;
+use self::settings::{Topology, VoterSettings};
+use self::successor::{Probes, SharedHistories};
+use self::takeover::{FirstMet, Takeover};
+use self::witness::Look;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command};
 
@@ -31,6 +37,8 @@ pub mod model;
 pub mod readiness;
 pub mod restart;
 pub mod settings;
+pub mod successor;
+pub mod takeover;
 pub mod wait;
 pub mod witness;
 
@@ -39,6 +47,8 @@ pub mod witness;
 pub struct Voter {
     restart_check: RestartCheck,
     readiness: Readiness,
+    histories: SharedHistories,
+    first_met: FirstMet,
     connection: Connection,
 }
 
@@ -51,9 +61,11 @@ enum Connection {
 
 #[derive(Clone, Debug, Hash)]
 struct OpenConnection {
-    /// As of the handshake.
-    server: ServerFacts,
+    run_id: Option<Arc<str>>,
+    /// As of the last look.
+    replication: Replication,
     checks: Checks,
+    probes: Probes,
 }
 
 impl Voter {
@@ -61,6 +73,8 @@ impl Voter {
         Voter {
             restart_check: RestartCheck::new(settings),
             readiness: Readiness::new(settings),
+            histories: SharedHistories::default(),
+            first_met: None,
             connection: Connection::Closed,
         }
     }
@@ -79,34 +93,61 @@ impl Voter {
             }
             (Input::Disconnected, _) => self.connection = Connection::Closed,
             (Input::Checked(reply), Connection::Opening(handshake)) => handshake.receive_look(reply),
-            (Input::Dated(_), Connection::Opening(handshake)) => handshake.receive_date(),
+            (Input::Dated(promotion), Connection::Opening(handshake)) => handshake.receive_date(promotion),
+            (Input::CommandsReady, Connection::Open(open)) => open.probes.before_commands(now, out),
             (Input::VotesSent, Connection::Open(open)) => open.checks.confirm_votes(now, out),
-            (Input::Checked(reply), Connection::Open(open)) => match open.contradiction_in(&reply) {
-                Some(departure) => self.leave(departure, out),
-                None => open.checks.receive(now, reply, &mut self.readiness.witness, out),
-            },
-            (Input::Tick, Connection::Open(open)) => open.checks.tick(now, out),
+            (Input::Checked(reply), Connection::Open(open)) => {
+                if let CheckReply::Look { look, replication, .. } = &reply {
+                    if let Some(departure) = open.contradiction_in(look) {
+                        return self.leave(departure, out);
+                    }
+                    open.learn(replication, &mut self.histories, self.readiness.settings());
+                }
+                open.checks.receive(now, reply, &mut self.readiness.witness, out);
+            }
+            (Input::Probed { began_at, found }, Connection::Open(open)) => {
+                open.probes.finish(began_at);
+                if found.is_some_and(|found| self.histories.is_successor(&found, &open.replication)) {
+                    self.leave(Departure::Replaced, out);
+                }
+            }
+            (Input::Tick { holds_locks }, Connection::Open(open)) => {
+                open.probes.tick(now, holds_locks, out);
+                open.checks.tick(now, out);
+            }
             // The connection has ended, or does not carry commands yet.
-            (Input::VotesSent | Input::Checked(_) | Input::Dated(_) | Input::Tick, _) => {}
+            _ => {}
         }
         if let Connection::Opening(handshake) = &mut self.connection
             && handshake.is_complete()
         {
-            let handshake = std::mem::take(&mut **handshake);
-            self.open(now, handshake);
+            let greeting = std::mem::take(&mut handshake.greeting);
+            self.open(now, greeting, out);
         }
     }
 
-    fn open(&mut self, now: Instant, handshake: Handshake) {
-        let greeting = handshake.greeting;
-        let usable_from = greeting.usable_from.unwrap_or(now);
+    fn open(&mut self, now: Instant, greeting: Greeting, out: &mut Vec<Output>) {
+        let settings = *self.readiness.settings();
+        let takeover = match Takeover::of(now, &greeting, &settings, &mut self.first_met) {
+            Ok(takeover) => takeover,
+            Err(departure) => return self.leave(departure, out),
+        };
+        let Greeting { server, look, opened_at, .. } = greeting;
+        self.readiness.takeover = takeover;
         self.readiness.after_restart =
-            self.restart_check.admit(usable_from, &greeting.server, greeting.promotion);
-        if let Some(look) = &greeting.look {
+            self.restart_check.admit(now.max(takeover.waits_from), &server, takeover.promotion);
+        if let Some(look) = &look {
             self.readiness.witness.receive(now, look);
         }
-        let checks = Checks::new(now, self.readiness.settings().uses_witness());
-        self.connection = Connection::Open(Box::new(OpenConnection { server: greeting.server, checks }));
+        let mut open = OpenConnection {
+            run_id: server.run_id,
+            replication: Replication::default(),
+            checks: Checks::new(now, settings.uses_witness()),
+            probes: Probes::new(opened_at, settings.quorum_timeout),
+        };
+        self.histories = SharedHistories::default();
+        open.learn(&server.replication, &mut self.histories, &settings);
+        self.connection = Connection::Open(Box::new(open));
     }
 
     fn leave(&mut self, departure: Departure, out: &mut Vec<Output>) {
@@ -117,7 +158,7 @@ impl Voter {
     /// Returns when [`Input::Tick`] is due.
     pub fn wake_at(&self) -> Instant {
         match &self.connection {
-            Connection::Open(open) => open.checks.wake_at(),
+            Connection::Open(open) => open.checks.wake_at().min(open.probes.wake_at()),
             Connection::Closed | Connection::Opening(_) => Instant::NEVER,
         }
     }
@@ -126,15 +167,20 @@ impl Voter {
         &self.readiness
     }
 
-    /// Returns whether the handshake is complete, and the connection has not ended.
-    pub fn is_open(&self) -> bool {
-        matches!(self.connection, Connection::Open(_))
+    /// Returns whether commands must wait. If so, ask again after the next input.
+    pub fn delays_commands(&self) -> bool {
+        matches!(&self.connection, Connection::Open(open) if open.probes.delay_commands())
     }
 
     /// Returns whether an answer, and all behind it, must be held until the next [`Output::Deliver`].
     pub fn must_hold(&self, command: &Command, answer: &Answer) -> bool {
         matches!(&self.connection, Connection::Open(open) if open.checks.are_needed())
             && rests_on_intact_data(command, answer)
+    }
+
+    /// Attempts to connect can run side by side, each with a copy of the voter. Keeps what a failed one has learned.
+    pub fn learn_from_failed(&mut self, copy: Voter) {
+        self.first_met = copy.first_met.or(self.first_met.take());
     }
 
     /// For nodes in memory. A real server cannot prove this, because it does not count `DEL`.
@@ -145,10 +191,25 @@ impl Voter {
 
 impl OpenConnection {
     /// Returns why the server is no longer that of the handshake.
-    fn contradiction_in(&self, reply: &CheckReply) -> Option<Departure> {
-        let CheckReply::Look { look, .. } = reply else { return None };
-        (self.server.run_id.is_some() && look.server.run_id != self.server.run_id)
-            .then_some(Departure::OtherProcess)
+    fn contradiction_in(&self, look: &Look) -> Option<Departure> {
+        (self.run_id.is_some() && look.server.run_id != self.run_id).then_some(Departure::OtherProcess)
+    }
+
+    /// A look can show that the master has got its first replica.
+    fn learn(
+        &mut self,
+        replication: &Replication,
+        histories: &mut SharedHistories,
+        settings: &VoterSettings,
+    ) {
+        self.replication.clone_from(replication);
+        // Otherwise, Sentinels or the members of a cluster name the master.
+        if settings.topology == Topology::FixedAddress {
+            histories.learn(replication);
+        }
+        if !histories.is_empty() {
+            self.probes.enable();
+        }
     }
 }
 

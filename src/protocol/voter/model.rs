@@ -49,7 +49,7 @@ impl ServerModel<'_> {
             Check::Look { has_statistics, .. } => {
                 let is_lossless = has_statistics && self.statistics == Statistics::default();
                 let look = Look { lossless_uptime: self.facts.uptime.filter(|_| is_lossless), ..look };
-                CheckReply::Look { look, refusal: None }
+                CheckReply::Look { look, replication: self.facts.replication.clone(), refusal: None }
             }
         }
     }

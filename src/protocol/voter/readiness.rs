@@ -4,16 +4,21 @@
 use std::time::Duration;
 
 use super::settings::{RestartProtection, VoterSettings};
+use super::takeover::Takeover;
 use super::wait::{Wait, WaitCause};
 use super::witness::WitnessCheck;
 use crate::protocol::fencing::marker::VoteCheck;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::time::{Drift, Instant, Ttl};
-use crate::protocol::wire::{Answer, Command, NodeAnswer, NodeIndex};
+use crate::protocol::wire::{Answer, Command, NodeAnswer, NodeIndex, Refusal};
 
 /// What a client wants from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
+    /// The renewal of a lock for which it has voted.
+    Renew,
+    /// The beginning of its wait for fenced locks.
+    Readmit,
     /// An answer that only a restart or a failover can make wrong.
     Read,
     /// A vote for a lock without a fencing token.
@@ -31,6 +36,7 @@ pub enum Use {
 pub struct Readiness {
     /// Without an end before the first connection.
     pub(super) after_restart: Wait,
+    pub(super) takeover: Takeover,
     pub(super) witness: WitnessCheck,
     /// Only a node in memory can know this.
     pub(super) has_never_lost_data: bool,
@@ -40,7 +46,12 @@ impl Readiness {
     /// Returns the state before the first connection.
     pub fn new(settings: VoterSettings) -> Self {
         let after_restart = Wait { from: Instant::NEVER, cause: WaitCause::Unknown };
-        Readiness { after_restart, witness: WitnessCheck::new(settings), has_never_lost_data: false }
+        Readiness {
+            after_restart,
+            takeover: Takeover::default(),
+            witness: WitnessCheck::new(settings),
+            has_never_lost_data: false,
+        }
     }
 
     /// Returns the state of a node that never waits.
@@ -65,6 +76,8 @@ impl Readiness {
         let waits = self.witness.waits();
         let of_witness = |from| Wait { from, cause: WaitCause::Witness(self.witness.loss()) };
         match purpose {
+            Use::Renew => Wait { from: self.takeover.renews_from, cause: WaitCause::FormerMaster },
+            Use::Readmit => Wait { from: self.takeover.waits_from, cause: WaitCause::FormerMaster },
             Use::Read => self.after_restart,
             Use::Plain => self.after_restart.or_later(of_witness(waits.plain)),
             Use::Fenced => of_witness(waits.fenced),
@@ -75,6 +88,22 @@ impl Readiness {
             }
             Use::NewNamespace => self.after_restart,
         }
+    }
+
+    /// Returns the [number of the last failover](super::facts::Promotion::epoch), or 0.
+    pub fn epoch(&self) -> u64 {
+        self.takeover.promotion.map_or(0, |promotion| promotion.epoch)
+    }
+
+    /// Returns why a command must not be sent yet.
+    pub fn refusal_of(&self, command: &Command, now: Instant) -> Option<Refusal> {
+        let purpose = match command {
+            Command::Extend { .. } => Use::Renew,
+            // A former master could still renew fenced locks during that wait.
+            Command::CheckMarker { .. } if !command.is_peek() => Use::Readmit,
+            _ => return None,
+        };
+        (now < self.for_use(purpose).from).then_some(Refusal::Unsettled)
     }
 
     /// Marks an answer that does not count.

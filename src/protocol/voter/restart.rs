@@ -8,7 +8,7 @@
 //! | first connect, data may be a copy | `max_ttl` after the promotion, or after the first client noticed it |
 //! | another process or other data | `max_ttl` after the connect, however old the new process is |
 //! | promoted by a Sentinel | not before `max_ttl` after the promotion |
-//! | promoted behind a fixed address | 5 s later than the rows above say: see `node/redis/topology/successor.rs` |
+//! | promoted behind a fixed address | 5 s later than the rows above say: see [`takeover`](super::takeover) |
 //! | no `run_id` in `INFO` | `max_ttl` after each connect |
 //! | no `master_replid` in `INFO`, same process as before | as after the first connect, but not earlier than decided before |
 //!

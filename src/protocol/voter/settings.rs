@@ -35,6 +35,8 @@ pub struct VoterSettings {
     pub protection: RestartProtection,
     pub max_ttl: Ttl,
     pub drift: Drift,
+    /// How long a round waits for a quorum.
+    pub quorum_timeout: Duration,
     pub topology: Topology,
     /// The operator guarantees that the node loses no data in a restart.
     pub is_durable: bool,
@@ -51,6 +53,7 @@ impl VoterSettings {
             protection,
             max_ttl,
             drift,
+            quorum_timeout: max_ttl.as_duration() / 4,
             topology: Topology::FixedAddress,
             is_durable: false,
             allows_eviction: false,

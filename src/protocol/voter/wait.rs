@@ -26,6 +26,8 @@ pub enum WaitCause {
     /// The server was a replica, or has restarted from the snapshot of a master with replicas.
     MayBeCopy(Option<Missing>),
     RecentFailover,
+    /// Other clients may not have [left](super::takeover) it yet.
+    FormerMaster,
     /// The process is the same as before, but its history is not.
     OtherHistory,
     OtherServer,
@@ -91,6 +93,7 @@ impl fmt::Display for WaitCause {
                 "the Sentinels cannot rule out a recent failover: there was one, or SENTINEL RESET, or they have just started",
             ),
             OtherHistory => f.write_str("its master_replid has changed: it got its first replica, or other data"),
+            FormerMaster => f.write_str("other clients may still use a former master"),
             OtherServer => f.write_str("not the same server as before"),
             Started(uptime) => write!(f, "started {} s before this client connected", uptime.as_secs()),
             Restarted(uptime) => write!(f, "restarted {} s before this client connected", uptime.as_secs()),

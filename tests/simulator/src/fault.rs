@@ -27,6 +27,11 @@ pub enum Fault {
     /// The server that the last [promoted](Fault::Promote) one has replaced is the master again, with its data of that time. Its
     /// process has never stopped.
     Return(NodeIndex),
+    /// The address of a node leads new connections to its promoted replica, which has the data of the last [copy](Fault::Copy).
+    /// The former master keeps running, and keeps its connections.
+    Move(NodeIndex),
+    /// The former master stops, after the address has [moved](Fault::Move).
+    StopFormer(NodeIndex),
     /// An empty server with a long uptime takes over the address of a node.
     Replace(NodeIndex),
     /// A node gets its first replica. It keeps its data, but reports another replication id.
@@ -118,6 +123,7 @@ impl Fault {
                 | Fault::RestartStale(_)
                 | Fault::HiddenRestart(_)
                 | Fault::Promote(_)
+                | Fault::Move(_)
                 | Fault::Return(_)
                 | Fault::Replace(_)
                 | Fault::Resync(_)
@@ -135,6 +141,7 @@ impl Fault {
             Fault::RestartWithMemory(_)
                 | Fault::RestartEmpty(_)
                 | Fault::RestartStale(_)
+                | Fault::StopFormer(_)
                 | Fault::Resume(_)
                 | Fault::Drain(_)
                 | Fault::Mend(..)
@@ -158,6 +165,8 @@ pub enum FaultClass {
     Replacement,
     /// Sentinels promote replicas, and then return to the former masters. Clients learn when this happened.
     Failovers,
+    /// Failovers behind one address, after which the former master keeps running.
+    MovedAddresses,
     /// Stalled nodes.
     Stalls,
     /// Nodes without memory for new keys.
@@ -238,6 +247,8 @@ impl fmt::Display for Fault {
             Fault::Copy(node) => write!(f, "n{} is copied", node + 1),
             Fault::Promote(node) => write!(f, "the replica of n{} takes over", node + 1),
             Fault::Return(node) => write!(f, "the former master of n{} takes over again", node + 1),
+            Fault::Move(node) => write!(f, "the address of n{} moves to its replica", node + 1),
+            Fault::StopFormer(node) => write!(f, "the former master of n{} stops", node + 1),
             Fault::Replace(node) => write!(f, "n{} is another server now", node + 1),
             Fault::Attach(node) => write!(f, "n{} gets its first replica", node + 1),
             Fault::Resync(node) => write!(f, "n{} gets the data of another server", node + 1),

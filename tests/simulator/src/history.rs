@@ -19,6 +19,7 @@ use crate::protocol::quorum::Quorum;
 use crate::protocol::readers::READERS;
 use crate::protocol::reservation::is_reservation;
 use crate::protocol::settings::LockConfig;
+use crate::protocol::voter::successor::LEFT_WITHIN;
 use crate::protocol::wire::{Command, Intent, Value};
 
 /// A history that was run.
@@ -158,6 +159,12 @@ pub fn random_with_lost_keys(seed: u64, most: usize) -> History {
 /// Runs a random history in which a proxy hides restarts.
 pub fn random_with_hidden_restarts(seed: u64, most: usize) -> History {
     let scope = Arc::new(Scope::drawn_with_hidden_restarts(seed));
+    live(&scope, &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history in which addresses move to promoted replicas.
+pub fn random_with_moved_addresses(seed: u64, most: usize) -> History {
+    let scope = Arc::new(Scope::drawn_with_moved_addresses(seed));
     live(&scope, &mut Seeded::new(seed), most)
 }
 
@@ -400,6 +407,9 @@ impl Life {
         }
         let bound = self.world.scope().patience();
         self.settle(bound)?;
+        if self.world.scope().moves_addresses() {
+            self.pass(LEFT_WITHIN, Span::Ttl)?;
+        }
         self.calm_step(Step::Look)?;
         self.settle(bound)?;
         self.nothing_is_left()?;
@@ -475,7 +485,7 @@ impl Life {
     fn urgency(&self, offer: &Offer) -> Option<u32> {
         match offer.step {
             Step::Arrive(_) => Some(0),
-            Step::Hear(_) => Some(1),
+            Step::Hear(_) | Step::EndProbe { .. } => Some(1),
             Step::Break { client, node } if self.world.is_stranded(client, node) => Some(2),
             Step::Connect { .. } => Some(3),
             Step::Take { .. } => Some(4),

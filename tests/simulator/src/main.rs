@@ -48,7 +48,7 @@ const fn mode(option: &'static str, help: &'static str, history: fn(u64, usize) 
 }
 
 #[rustfmt::skip]
-const MODES: [Mode; 15] = [
+const MODES: [Mode; 16] = [
     mode("--plain", "locks without fencing tokens (the default)",
         |seed, steps| random(seed, FaultClass::for_plain_locks(seed), None, steps)),
     mode("--fences", "locks with fencing tokens",
@@ -67,6 +67,7 @@ const MODES: [Mode; 15] = [
     mode("--hard-timeout", "the same, with the node timeout as a hard limit", history::random_with_hard_timeout),
     mode("--lost-keys", "nodes are often flushed, evict keys, or restart empty", history::random_with_lost_keys),
     mode("--hidden-restarts", "nodes restart with old data behind a proxy", history::random_with_hidden_restarts),
+    mode("--moved", "addresses move to promoted replicas, and former masters keep running", history::random_with_moved_addresses),
 ];
 
 fn main() -> ExitCode {

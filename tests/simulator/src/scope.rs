@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::choose::Seeded;
 use super::fault::{FaultClass, Victim};
 use super::mutant::Mutant;
-use super::world::Span;
+use super::world::{MAX_PROBE_TIME, Span};
 use crate::protocol::claim::retry::AcquireDeadline;
 use crate::protocol::fencing::floor::FencingAfterDataLoss;
 use crate::protocol::fencing::marker::SharedConfig;
@@ -402,9 +402,37 @@ impl Scope {
         self.weather.faults.iter().any(|(class, _)| *class == FaultClass::Failovers)
     }
 
+    /// Draws a scope in which addresses move to promoted replicas. Some seeds have fenced locks or readers.
+    pub fn drawn_with_moved_addresses(seed: u64) -> Scope {
+        let mut scope = match seed % 4 {
+            0 => Scope::drawn_with_fences(seed, &FaultClass::HARMLESS),
+            _ => Scope::drawn(seed, &FaultClass::HARMLESS, None),
+        };
+        if seed % 4 == 1 {
+            scope.draw_readers(seed);
+        }
+        scope.move_addresses();
+        scope
+    }
+
+    /// A history must last for several failovers and their waits, so its network is fast.
+    pub(super) fn move_addresses(&mut self) {
+        (self.wakes_voters, self.connects_late, self.most_faults) = (true, false, 10);
+        let weather = &mut self.weather;
+        weather.spans = vec![(Span::Micros(1_000), 10), (Span::UntilDue, 200), (Span::Ttl, 10)];
+        (weather.arrive, weather.hear, weather.wake, weather.dial) = (1_000, 1_000, 1_000, 1_000);
+        (weather.begin, weather.mending) = (10, 5);
+        weather.faults = vec![(FaultClass::MovedAddresses, 20), (FaultClass::Pauses, 1)];
+    }
+
+    pub(super) fn moves_addresses(&self) -> bool {
+        self.weather.faults.iter().any(|(class, _)| *class == FaultClass::MovedAddresses)
+    }
+
     pub(super) fn voter_settings(&self) -> VoterSettings {
         VoterSettings {
             topology: if self.has_sentinels() { Topology::Sentinels } else { Topology::FixedAddress },
+            quorum_timeout: MAX_PROBE_TIME * 2,
             // Of all clients, only these never look.
             is_read_only: !self.uses_witness,
             ..VoterSettings::new(self.protection, self.max_ttl(), self.drift())

@@ -9,6 +9,7 @@ mod client;
 mod fencing;
 mod fold;
 mod job;
+mod moved_address;
 mod network;
 mod offers;
 mod server;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 
 use self::client::{Client, Life, LinkState};
 pub(super) use self::fold::WorldHasher;
+pub(super) use self::moved_address::MAX_PROBE_TIME;
 use self::network::Wire;
 use self::server::Server;
 pub use self::step::{ClientIndex, Note, Span, Step, WireId};
@@ -88,6 +90,7 @@ impl World {
     /// Takes a step.
     pub fn perform(&mut self, step: Step) {
         self.happen(step);
+        self.end_overdue_probes();
         if self.scope.folds {
             self.forget();
         }
@@ -108,6 +111,7 @@ impl World {
                 }
             }
             Step::WakeVoter { client, node } => self.wake_voter(client, node),
+            Step::EndProbe { client, node } => self.end_probe(client, node),
             Step::Take { client } => self.take(client),
             Step::EndJob { client } => self.end_job(client),
             Step::Extend { client } => self.extend(client),
@@ -223,6 +227,7 @@ impl World {
         let idle = |client: &Part<Client>| {
             client.life == Life::Dead
                 || (client.wish.is_none()
+                    && client.links.iter().all(|link| link.delayed.is_empty())
                     && client.is_due_at() == Instant::NEVER
                     && client.ending.iter().all(|wish| wish.claim.wake_at() == Instant::NEVER))
         };

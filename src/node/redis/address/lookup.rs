@@ -7,8 +7,6 @@ use tokio::sync::watch;
 
 use super::sentinels::ListedSentinels;
 use crate::protocol::text::printable;
-use crate::protocol::time::Instant;
-use crate::protocol::voter::facts::Identity;
 use crate::protocol::wire::HashTag;
 
 /// Which master a node uses.
@@ -42,9 +40,6 @@ pub(crate) struct ClusterPart {
     /// The id and address of the masters, which can answer if the configured members are gone. All nodes of
     /// the cluster share this.
     pub(crate) known_masters: Arc<Mutex<Vec<(String, Address)>>>,
-    /// The last promoted master, and when this client noticed it. Only used if the server cannot store this
-    /// time.
-    pub(crate) noticed: Arc<Mutex<Option<(Identity, Instant)>>>,
     /// Whether the last list of masters had a replica of another master, for diagnostics.
     pub(crate) others_have_replicas: Arc<Mutex<bool>>,
 }

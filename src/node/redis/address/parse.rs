@@ -289,7 +289,6 @@ impl Target {
             shared_tag: HashTag::new(tag),
             agreement: Arc::default(),
             known_masters: Arc::default(),
-            noticed: Arc::default(),
             others_have_replicas: Arc::default(),
         };
         let server = hosts[0].clone();
@@ -308,7 +307,7 @@ impl Target {
         }
         let node = |number: usize| {
             let name = format!("{}{number}", self.name);
-            let part = ClusterPart { tag: HashTag::new(&name), noticed: Arc::default(), ..part.clone() };
+            let part = ClusterPart { tag: HashTag::new(&name), ..part.clone() };
             let directory = Directory { hosts: hosts.clone(), lookup: Lookup::Slot(part) };
             Target { name, directory: Some(directory), ..self.clone() }
         };

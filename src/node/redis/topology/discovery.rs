@@ -29,20 +29,15 @@
 //! has no others, so a client that is cut off together with it does not notice a forced failover.
 //! `CLUSTER FAILOVER TAKEOVER` needs no votes, so a client does not notice it if enough of the other masters
 //! are cut off together with the client and the former master.
-//!
-//! A master of a cluster that has no `run_id` may have been promoted just before each connect. So it renews
-//! no lock for [`SETTLED`], and its wait for new locks begins afterwards. The only master of a cluster is
-//! exempt: its predecessor has voted for it, and so knows of the failover.
 
 use std::time::Duration;
 
 use tokio::time::{timeout, timeout_at};
 
-use super::directory::{CONFIRMED_FOR, Group, SETTLED};
-use super::successor::allow_for_former_master;
+use super::directory::{CONFIRMED_FOR, Group};
 use super::votes::{self, Disagreement};
 use crate::node::facts::SentinelFacts;
-use crate::node::redis::address::lookup::{Address, ClusterPart, Lookup};
+use crate::node::redis::address::lookup::{Address, Lookup};
 use crate::node::redis::address::sentinels::ListedSentinels;
 use crate::node::redis::address::target::{Directory, Target};
 use crate::node::redis::context::NodeContext;
@@ -56,8 +51,8 @@ use crate::protocol::time::Instant;
 use crate::protocol::voter::Voter;
 use crate::protocol::voter::facts::Promotion;
 use crate::protocol::voter::messages::Greeting;
-use crate::system::clock::{Clock, SystemClock, strict_timeout_at};
-use crate::system::sync::lock;
+use crate::protocol::voter::takeover::SETTLED;
+use crate::system::clock::{SystemClock, strict_timeout_at};
 
 /// The rest is for clocks that run at different speeds.
 const _: () = assert!(SETTLED.as_millis() >= CONFIRMED_FOR.as_millis() + 500);
@@ -133,7 +128,6 @@ pub(crate) async fn establish(
     context: &NodeContext,
     voter: &mut Voter,
 ) -> Result<Established, HandshakeError> {
-    let notifications = &context.notifications;
     let timeouts = context.timeouts.within(context.timeouts.max_attempt());
     let node = &context.wait_for_login(context.target.for_attempt(timeouts.hard_limit())).await?;
     let Some(directory) = node.directory() else {
@@ -146,15 +140,6 @@ pub(crate) async fn establish(
             ));
             return Ok(Established { link, master: None, unfit });
         }
-        link.promotion = link.ask_for_promotion(notifications, timeouts).await?;
-        if context.voter_settings().is_protected() {
-            allow_for_former_master(&mut link);
-        }
-        let greeting = Greeting {
-            promotion: link.promotion,
-            usable_from: link.former_left_at.or(link.settled_at),
-            ..greeting
-        };
         greet(&mut link, greeting, voter, timeouts, context).await?;
         link.confirm_route(timeouts).await?;
         return Ok(Established { link, master: None, unfit: None });
@@ -185,32 +170,22 @@ async fn link_to_master(
     let (server, promotion) = (node.at(&master.address).map_err(HandshakeError::Because)?, master.promotion);
     let at_server = |reason: &str| format!("{}: {reason}", server.address());
     let failed_at_server = |error: HandshakeError| error.map_reason(at_server);
-    let has_other_masters = !master.is_only_one();
+    let is_only_master = master.is_only_one();
     let linked = async {
         let (mut link, greeting) = link_to(&server, timeouts, context).await.map_err(failed_at_server)?;
         if link.info.other_role().is_some() {
             return Err(HandshakeError::Because(at_server("is no longer the master")));
         }
-        link.promotion = match &directory.lookup {
-            Lookup::Name(_) => link.info.facts.run_id.is_some().then_some(promotion),
+        let greeting = match &directory.lookup {
+            Lookup::Name(_) => Greeting { promotion: Some(promotion), ..greeting },
             Lookup::Slot(part) => {
-                match votes::agree(part, &server, &mut link, timeouts, context.voter_settings().is_read_only)
-                    .await
-                {
-                    Ok(()) => {}
+                let is_read_only = context.voter_settings().is_read_only;
+                match votes::agree(part, &server, &mut link, timeouts, is_read_only).await {
+                    Ok(()) => Greeting { is_only_master, ..greeting },
                     Err(Disagreement::Unfit(reason)) => return Ok((link, Some(reason))),
                     Err(Disagreement::Failed(error)) => return Err(error),
                 }
-                if link.info.facts.run_id.is_none() && has_other_masters {
-                    link.settled_at = Some(SystemClock.now() + SETTLED);
-                }
-                settled_promotion(part, &mut link, notifications, timeouts).await.map_err(failed_at_server)?
             }
-        };
-        let greeting = Greeting {
-            promotion: link.promotion,
-            usable_from: link.former_left_at.or(link.settled_at),
-            ..greeting
         };
         greet(&mut link, greeting, voter, timeouts, context).await.map_err(failed_at_server)?;
         Ok((link, None))
@@ -231,32 +206,4 @@ pub(crate) async fn sentinel_facts(node: &Target, patience: Duration) -> Sentine
     // A client connects as soon as a majority agrees, so the other answers may still be missing.
     let _ = timeout(patience, master.reported.subscribe().wait_for(ListedSentinels::are_heard)).await;
     master.reported.borrow().facts()
-}
-
-/// Returns when a master of a cluster was promoted, or `None` if it was always a master or has no `run_id`.
-/// Fails if other clients may still use the former master.
-async fn settled_promotion(
-    part: &ClusterPart,
-    link: &mut Link,
-    notifications: &Notifications,
-    timeouts: Timeouts,
-) -> Result<Option<Promotion>, HandshakeError> {
-    let stored = link.ask_for_promotion(notifications, timeouts).await?;
-    let Some(identity) = link.info.facts.promoted() else { return Ok(None) };
-    let (promotion, reason) = match stored {
-        Some(stored) => (stored, "less than 2 s ago, so other clients may still use the former master"),
-        None => {
-            let (now, mut noticed) = (SystemClock.now(), lock(&part.noticed));
-            let (_, since) = match noticed.take() {
-                Some(known) if known.0 == identity => noticed.insert(known),
-                _ => noticed.insert((identity, now)),
-            };
-            const REASON: &str = "but has not stored when: wait 2 s. Only if this recurs without a failover, check the ACL permissions in docs/servers.md, such as +hmget and +hset";
-            (Promotion { age: now.since(*since), epoch: 0 }, REASON)
-        }
-    };
-    match promotion.age.checked_sub(SETTLED) {
-        Some(age) => Ok(Some(Promotion { age, ..promotion })),
-        None => Err(HandshakeError::Because(format!("was promoted {reason}"))),
-    }
 }

@@ -6,10 +6,10 @@
 //! | `directory/` | asks Sentinels or the members of a cluster which server is the master |
 //! | `votes.rs` | makes all clients of a cluster use the same number of votes |
 //! | `discovery.rs` | connects to the master, and notices when it is replaced |
-//! | `successor.rs` | notices a failover behind a fixed address |
+//! | `probes.rs` | asks which server a fixed address leads to |
 
 pub(super) mod cluster;
 mod directory;
 pub(super) mod discovery;
-pub(super) mod successor;
+pub(super) mod probes;
 mod votes;

@@ -61,6 +61,7 @@ pub(crate) fn decode(check: &Check, replies: &[Wire], key: &[u8], link: &Link) -
     let lossless_uptime = rest.get(1).and_then(|statistics| info.lossless_uptime(&Info::of(statistics)));
     CheckReply::Look {
         look: Look { lossless_uptime, ..look(value, remaining, &info, &link.target) },
+        replication: info.replication(),
         refusal: refusal_in(about_witness, key, &link.target),
     }
 }

@@ -11,6 +11,11 @@ impl Voter {
         self.readiness.witness = WitnessCheck::new(*self.readiness.settings());
     }
 
+    /// Whether the handshake is complete, and the connection has not ended.
+    pub fn is_open(&self) -> bool {
+        matches!(self.connection, Connection::Open(_))
+    }
+
     /// When the check was sent whose reply comes next.
     pub fn oldest_check_sent_at(&self) -> Option<Instant> {
         let Connection::Open(open) = &self.connection else { return None };

@@ -272,6 +272,10 @@ impl NamelessHash for Server {
             precision: _,
             // Only clients with a witness, and those of a promoted master, ask for it.
             dated: _,
+            // Worlds in which addresses move are not folded.
+            former_history: _,
+            shared_history: _,
+            beside: _,
             had_record: _,
             late: _,
         } = self;
@@ -292,8 +296,8 @@ impl NamelessHash for Wire {
     fn hash_without_names(&self) -> u64 {
         let mut hasher = hasher();
         // Worlds with a witness are not folded.
-        // Without a proxy, `boot` determines the process.
-        let Wire { id: _, boot, process: _, broken, requests, open, answers, held: _ } = self;
+        // Without a proxy, `boot` determines the process, and no probe needs the time.
+        let Wire { id: _, boot, process: _, opened_at: _, broken, requests, open, answers, held: _ } = self;
         (boot, broken, requests.len(), open.len(), answers.len()).hash(&mut hasher);
         for request in requests {
             match request {

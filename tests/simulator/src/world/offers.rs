@@ -94,6 +94,9 @@ impl World {
             if self.scope.wakes_voters && now >= link.voter.wake_at() {
                 offer(weather.wake, Step::WakeVoter { client: index, node });
             }
+            if !link.probes.is_empty() {
+                offer(weather.hear, Step::EndProbe { client: index, node });
+            }
             match link.state {
                 // This connection has no further effect.
                 _ if self.is_over_between(index, node) => {}
@@ -133,7 +136,7 @@ impl World {
         let weather = &self.scope.weather;
         let WireId { client, node, .. } = wire.id;
         let (server, way) = (self.server(node), self.clients[client].links[node].way);
-        let reaches = server.up && !server.stalled && server.boot == wire.boot && way != Way::Shut;
+        let reaches = server.up && !server.stalled && !self.leads_nowhere(wire) && way != Way::Shut;
         if !wire.requests.is_empty() && reaches {
             offer(if wire.broken { weather.late } else { weather.arrive }, Step::Arrive(wire.id));
         }
@@ -177,6 +180,10 @@ impl World {
                     if server.former.is_some() {
                         offer(Fault::Return(node));
                     }
+                }
+                FaultClass::MovedAddresses if server.up => {
+                    offer(Fault::Copy(node));
+                    offer(if server.beside.is_some() { Fault::StopFormer(node) } else { Fault::Move(node) });
                 }
                 FaultClass::Replacement if server.up => {
                     offer(Fault::Replace(node));

@@ -37,6 +37,13 @@ pub enum Step {
         /// The node.
         node: NodeIndex,
     },
+    /// The oldest probe of a client for a node ends.
+    EndProbe {
+        /// The client.
+        client: ClientIndex,
+        /// The node.
+        node: NodeIndex,
+    },
     /// The caller receives the lock. Until this step, the claim has won the lock, but the task of the caller has not run.
     Take {
         /// The client.
@@ -226,6 +233,7 @@ impl fmt::Display for Step {
             Step::WakeVoter { client, node } => {
                 write!(f, "the voter of c{} for n{} is woken", client + 1, node + 1)
             }
+            Step::EndProbe { client, node } => write!(f, "a probe of c{} for n{} ends", client + 1, node + 1),
             Step::Take { client } => write!(f, "c{} takes the lock in hand", client + 1),
             Step::EndJob { client } => write!(f, "the job of c{} ends", client + 1),
             Step::Extend { client } => write!(f, "c{} extends by hand", client + 1),

@@ -2,7 +2,7 @@
 //! holds answers until it lets them pass.
 
 use super::client::LinkState;
-use super::network::{Reply, Request};
+use super::network::{Reply, Request, Sent};
 use super::server::Server;
 use super::{ClientIndex, WireId, World};
 use crate::mutant::Mutant;
@@ -28,9 +28,15 @@ impl Server {
         ServerModel { store: &mut self.store, namespace: World::NAMESPACE, time, facts, statistics }
     }
 
-    pub(super) fn greeting(&mut self, time: Instant, has_look: bool) -> Greeting {
+    pub(super) fn greeting(&mut self, time: Instant, has_look: bool, opened_at: Instant) -> Greeting {
         let look = has_look.then(|| self.model(time).look());
-        Greeting { server: self.facts(time), look, promotion: self.promotion(time), ..Greeting::default() }
+        Greeting {
+            server: self.facts(time),
+            look,
+            promotion: self.promotion(time),
+            opened_at,
+            is_only_master: false,
+        }
     }
 
     pub(super) fn answer(&mut self, time: Instant, question: Question) -> Option<Reply> {
@@ -71,6 +77,11 @@ impl World {
         let link = &self.clients[id.client].links[id.node];
         if link.state == LinkState::Dialling(id) && link.voter.is_open() {
             self.meet(id);
+        } else if !link.delayed.is_empty() && !link.voter.delays_commands() {
+            let since = self.local(id.client);
+            for sent in std::mem::take(&mut self.clients[id.client].links[id.node].delayed) {
+                self.write(id, Sent { since, ..sent });
+            }
         }
     }
 
@@ -86,6 +97,7 @@ impl World {
                 self.ask(id, Question::Read(check));
             }
             Output::DateMaster => self.ask(id, Question::DateMaster),
+            Output::Probe => self.start_probe(id),
             Output::Deliver => {
                 for answer in self.wire_mut(id).map(|wire| std::mem::take(&mut wire.held)).unwrap_or_default()
                 {
@@ -105,7 +117,7 @@ impl World {
 
     pub(super) fn wake_voter(&mut self, client: ClientIndex, node: NodeIndex) {
         if let LinkState::Up(id) = self.clients[client].links[node].state {
-            self.tell_voter(id, Input::Tick);
+            self.tell_voter(id, Input::Tick { holds_locks: self.holds_until(client).is_some() });
         }
     }
 
@@ -114,6 +126,10 @@ impl World {
         for (client, node) in self.pairs() {
             if let LinkState::Up(id) = self.clients[client].links[node].state {
                 self.tell_voter(id, Input::VotesSent);
+                // A promoted master has refused this question at the connect. In production, the next lock repeats it.
+                if self.scope.moves_addresses() {
+                    self.ask_for_marker(client, node);
+                }
             }
         }
     }

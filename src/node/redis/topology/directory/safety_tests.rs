@@ -16,7 +16,7 @@ use crate::node::redis::topology::discovery::{self, Established};
 use crate::node::redis::transport::questions::HandshakeError;
 use crate::protocol::time::Instant;
 use crate::protocol::voter::Voter;
-use crate::protocol::voter::facts::{Identity, Promotion};
+use crate::protocol::voter::facts::Promotion;
 use crate::protocol::voter::settings::RestartProtection;
 use crate::system::clock::{Clock, SystemClock, sleep_until};
 use crate::system::sync::lock;
@@ -401,20 +401,13 @@ async fn refusal(node: &NodeContext) -> String {
 
 /// Until then, the former master may have granted locks.
 #[tokio::test]
-async fn promotion_in_a_cluster_counts_from_when_it_has_settled() {
+async fn promotion_in_a_cluster_counts_only_when_it_has_settled() {
     let master = promoted_master().await;
-    master.on("EVAL ", array([format!(":{}", MINUTE.as_millis()), ":1".to_owned()]));
-    let link = establish(&node_at(&master)).await.expect("settled").link;
-    assert_eq!(link.promotion, Some(Promotion { age: MINUTE - SETTLED, epoch: 1 }));
-}
-
-#[tokio::test]
-async fn second_promotion_does_not_inherit_the_age_of_the_first() {
-    let master = promoted_master().await;
-    let node = node_at(&master);
-    let first = Identity { run_id: "old".into(), replication_id: "old".into() };
-    *lock(&node.target.cluster_part().expect("a cluster").noticed) = Some((first, Instant::from_nanos(0)));
-    assert!(refusal(&node).await.contains("was promoted"));
+    let stored = |age: Duration| array([format!(":{}", age.as_millis()), ":1".to_owned()]);
+    master.on("EVAL ", stored(SETTLED / 2));
+    assert!(refusal(&node_at(&master)).await.contains("was promoted less than 2 s ago"));
+    master.on("EVAL ", stored(SETTLED));
+    assert!(establish(&node_at(&master)).await.is_ok());
 }
 
 #[tokio::test]
