@@ -214,3 +214,7 @@ impl OpenConnection {
 }
 
 open_to_simulator!("voter.rs");
+
+#[cfg(test)]
+#[path = "voter_tests.rs"]
+mod tests;

@@ -1,0 +1,420 @@
+//! The timing of one voter. Each test plays the connection, and says when a reply arrives.
+
+use std::time::Duration;
+
+use super::facts::Promotion;
+use super::messages::Check;
+use super::model::{ServerModel, Statistics};
+use super::readiness::Use;
+use super::settings::RestartProtection;
+use super::wait::{Loss, WaitCause};
+use super::*;
+use crate::protocol::store::Store;
+use crate::protocol::time::{Drift, Ttl};
+use crate::protocol::wire::{Key, LeaseId, Refusal, Value};
+
+/// `max_ttl` of 10 s, and its drift allowance.
+const WAIT: u64 = 10_102;
+const LEFT_WITHIN: u64 = 5_000;
+/// The time of the server when that of the client is 0.
+const SERVER_AGE: Duration = Duration::from_secs(3_600);
+
+const LOOK: Output = Output::Ask(Check::Look { replacement: None, has_statistics: false });
+const QUICK: Output = Output::Ask(Check::Quick { has_evictions: true });
+
+fn at(millis: u64) -> Instant {
+    Instant::from_nanos(millis * 1_000_000)
+}
+
+fn settings() -> VoterSettings {
+    VoterSettings::new(RestartProtection::Strict, Ttl::from_millis(10_000), Drift::DEFAULT)
+}
+
+/// An old master that never had a replica.
+fn master(run_id: &str, history: &str) -> ServerFacts {
+    ServerFacts {
+        run_id: Some(run_id.into()),
+        replication: Replication { id: Some(history.into()), ..Replication::default() },
+        uptime: Some(SERVER_AGE),
+        always_master: true,
+        has_never_replicated: true,
+        ..ServerFacts::default()
+    }
+}
+
+fn with_replica(mut server: ServerFacts) -> ServerFacts {
+    server.replication.has_backlog = true;
+    server
+}
+
+fn promoted(run_id: &str, history: &str, former_history: &str) -> ServerFacts {
+    let mut server = with_replica(master(run_id, history));
+    server.replication.former_id = Some(former_history.into());
+    ServerFacts { always_master: false, has_never_replicated: false, ..server }
+}
+
+/// A voter, and a server with an old witness.
+struct Stage {
+    voter: Voter,
+    server: ServerFacts,
+    store: Store,
+    statistics: Statistics,
+    /// What the server answers to [`Output::DateMaster`].
+    date: Option<Promotion>,
+    witnesses: u128,
+}
+
+impl Stage {
+    fn new(settings: VoterSettings, server: ServerFacts) -> Stage {
+        let (voter, store, statistics) = (Voter::new(settings), Store::default(), Statistics::default());
+        let mut stage = Stage { voter, server, store, statistics, date: None, witnesses: 0 };
+        let witness = stage.model(0).look().new_witness(LeaseId(0));
+        stage.store.write_witness(Instant::default(), "", witness);
+        stage
+    }
+
+    fn connected(server: ServerFacts) -> Stage {
+        let mut stage = Stage::new(settings(), server);
+        stage.connect(0);
+        stage
+    }
+
+    fn model(&mut self, now: u64) -> ServerModel<'_> {
+        let (facts, statistics) = (self.server.clone(), self.statistics);
+        ServerModel { store: &mut self.store, namespace: "", time: at(now) + SERVER_AGE, facts, statistics }
+    }
+
+    fn tell(&mut self, now: u64, input: Input) -> Vec<Output> {
+        let mut out = Vec::new();
+        self.voter.handle(at(now), input, &mut out);
+        out
+    }
+
+    /// Lets the server execute a question, whose reply arrives at once.
+    fn answer(&mut self, now: u64, question: &Output) -> Vec<Output> {
+        let Output::Ask(check) = question else { return self.tell(now, Input::Dated(self.date)) };
+        if let Check::Look { replacement: Some(replacement), .. } = check {
+            self.witnesses += 1;
+            let id = LeaseId(self.witnesses);
+            self.model(now).replace(replacement, id, at(now) + SERVER_AGE);
+        }
+        let reply = self.model(now).read(check);
+        self.tell(now, Input::Checked(reply))
+    }
+
+    /// Answers all questions that follow from an input. Returns the other outputs.
+    fn play(&mut self, now: u64, input: Input) -> Vec<Output> {
+        let mut out = self.tell(now, input);
+        while let Some(next) =
+            out.iter().position(|output| matches!(output, Output::Ask(_) | Output::DateMaster))
+        {
+            let question = out.remove(next);
+            out.extend(self.answer(now, &question));
+        }
+        out
+    }
+
+    fn greeting(&mut self, now: u64) -> Input {
+        let (server, look) = (self.server.clone(), Some(self.model(now).look()));
+        Input::Connected(Box::new(Greeting { server, look, opened_at: at(now), ..Greeting::default() }))
+    }
+
+    fn connect(&mut self, now: u64) -> Vec<Output> {
+        self.tell(now, Input::Disconnected);
+        let greeting = self.greeting(now);
+        self.play(now, greeting)
+    }
+
+    /// Wakes the voter whenever it asks, until `end`. Returns when it has probed.
+    fn probes_until(&mut self, end: u64, holds_locks: bool) -> Vec<u64> {
+        let mut times = Vec::new();
+        while self.voter.wake_at() <= at(end) {
+            let now = self.voter.wake_at().as_nanos() / 1_000_000;
+            times.extend(self.play(now, Input::Tick { holds_locks }).contains(&Output::Probe).then_some(now));
+        }
+        times
+    }
+
+    fn probed(&mut self, began_at: u64, found: &ServerFacts) -> Vec<Output> {
+        self.tell(began_at, Input::Probed { began_at: at(began_at), found: Some(found.replication.clone()) })
+    }
+
+    fn from(&self, purpose: Use) -> Instant {
+        self.voter.readiness().for_use(purpose).from
+    }
+
+    fn flush(&mut self) {
+        (self.store, self.statistics.was_flushed) = (Store::default(), true);
+    }
+
+    fn holds_votes(&self) -> bool {
+        let (key, value) = (Key::of_lock("", b"k"), Value::from_wire(b"v"));
+        self.voter.must_hold(&Command::Acquire { key, value, ttl: Ttl::ZERO }, &Answer::Granted)
+    }
+}
+
+fn dated(age: u64) -> Option<Promotion> {
+    Some(Promotion { age: Duration::from_millis(age), epoch: 7 })
+}
+
+// ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+#[test]
+fn old_master_with_a_witness_gets_no_further_question() {
+    let mut stage = Stage::new(settings(), master("a", "r"));
+    let greeting = stage.greeting(0);
+    assert_eq!(stage.tell(0, greeting), []);
+    assert_eq!(stage.from(Use::Plain), at(0));
+}
+
+/// Guarantee: Restart protection
+#[test]
+fn quick_check_counts_only_if_it_arrives_soon_after_a_look() {
+    for (arrival, expected) in [(110, Output::Deliver), (111, LOOK)] {
+        let mut stage = Stage::connected(master("a", "r"));
+        assert_eq!(stage.tell(100, Input::VotesSent), [LOOK], "no vote relies on the handshake");
+        assert_eq!(stage.answer(100, &LOOK), [Output::Deliver]);
+        assert_eq!(stage.tell(104, Input::VotesSent), [QUICK]);
+        assert_eq!(stage.answer(arrival, &QUICK), [expected]);
+    }
+}
+
+#[test]
+fn slow_connection_gets_no_quick_check() {
+    let mut stage = Stage::connected(master("a", "r"));
+    stage.tell(100, Input::VotesSent);
+    stage.answer(103, &LOOK);
+    assert_eq!(stage.tell(103, Input::VotesSent), [LOOK]);
+}
+
+/// Guarantee: Restart protection
+#[test]
+fn loss_behind_a_quick_check_delivers_nothing_before_its_wait_has_begun() {
+    let losses: [(fn(&mut Stage), _); 2] =
+        [(Stage::flush, Loss::Flush), (|stage| stage.statistics.evicted_keys = 1, Loss::Eviction)];
+    for (lose, cause) in losses {
+        let mut stage = Stage::connected(master("a", "r"));
+        stage.play(100, Input::VotesSent);
+        lose(&mut stage);
+        assert_eq!(stage.tell(101, Input::VotesSent), [QUICK]);
+        assert_eq!(stage.answer(101, &QUICK), [LOOK]);
+        let replace = stage.answer(102, &LOOK).remove(0);
+        assert_eq!(stage.answer(103, &replace), [Output::Deliver]);
+        for purpose in [Use::Plain, Use::Fenced] {
+            let wait = stage.voter.readiness().for_use(purpose);
+            assert_eq!((wait.from, wait.cause), (at(103 + WAIT), WaitCause::Witness(cause)));
+        }
+    }
+}
+
+#[test]
+fn look_before_the_replacement_asks_for_no_second_one() {
+    let mut stage = Stage::connected(master("a", "r"));
+    stage.flush();
+    assert_eq!([stage.tell(1, Input::VotesSent), stage.tell(2, Input::VotesSent)], [[LOOK], [LOOK]]);
+    let replace = stage.answer(3, &LOOK).remove(0);
+    assert_eq!(stage.answer(4, &LOOK), []);
+    assert_eq!(stage.answer(5, &replace), [Output::Deliver]);
+}
+
+#[test]
+fn idle_client_replaces_the_witness_so_that_its_next_try_works() {
+    let mut stage = Stage::connected(master("a", "r"));
+    stage.flush();
+    stage.probes_until(60_000, false);
+    assert!((at(5_000 + WAIT - 1)..=at(5_000 + WAIT)).contains(&stage.from(Use::Plain)));
+}
+
+/// The statistics do not show `DEL`.
+/// Guarantee: Restart protection
+#[test]
+fn missing_witness_is_a_first_use_only_for_a_new_client() {
+    for (was_connected, votes_from) in [(false, 50), (true, 50 + WAIT)] {
+        let mut stage = Stage::new(settings(), master("a", "r"));
+        if was_connected {
+            stage.connect(0);
+        }
+        stage.store = Store::default();
+        stage.connect(50);
+        assert_eq!([stage.from(Use::Plain), stage.from(Use::Fenced)], [at(votes_from), at(50 + WAIT)]);
+    }
+}
+
+#[test]
+fn refused_witness_refuses_the_held_votes() {
+    let mut stage = Stage::connected(master("a", "r"));
+    stage.tell(1, Input::VotesSent);
+    assert_eq!(
+        stage.tell(2, Input::Checked(CheckReply::Busy(Refusal::Busy))),
+        [Output::Refuse(Refusal::Busy)]
+    );
+    let refused = stage.voter.readiness().without_witness(at(2));
+    assert!(at(2) < refused.for_use(Use::Plain).from.min(refused.for_use(Use::Fenced).from));
+    assert_eq!(stage.tell(3, Input::VotesSent), [LOOK]);
+}
+
+/// A vote that was sent without a check would otherwise be held until the next regular look.
+#[test]
+fn server_that_stops_evicting_gets_a_check_for_the_votes_in_flight() {
+    let mut stage = Stage::new(VoterSettings { allows_eviction: true, ..settings() }, master("a", "r"));
+    stage.connect(0);
+    stage.play(1, Input::VotesSent);
+    assert_eq!(stage.tell(5_000, Input::Tick { holds_locks: false }), [LOOK]);
+    assert_eq!((stage.tell(5_001, Input::VotesSent), stage.holds_votes()), (vec![], false));
+
+    let mut look = stage.model(5_002).look();
+    look.server.can_evict = false;
+    let reply = CheckReply::Look { look, replication: stage.server.replication.clone(), refusal: None };
+    let out = stage.tell(5_002, Input::Checked(reply));
+    assert!(matches!(out[..], [Output::Deliver, Output::Ask(_)]) && stage.holds_votes(), "{out:?}");
+}
+
+/// Guarantee: Restart protection
+#[test]
+fn restart_behind_a_proxy_ends_the_connection_and_begins_a_full_wait() {
+    let mut stage = Stage::connected(master("a", "r"));
+    stage.server = master("b", "s");
+    assert_eq!(stage.play(100, Input::VotesSent), [Output::Leave(Departure::OtherProcess)]);
+    stage.connect(200);
+    assert_eq!(stage.from(Use::Plain), at(200 + WAIT));
+}
+
+#[test]
+fn successor_of_an_unfit_server_waits_in_full() {
+    let mut stage = Stage::new(settings(), master("b", "s"));
+    stage.tell(0, Input::Unfit(master("a", "r")));
+    stage.connect(50_000);
+    assert_eq!(stage.from(Use::Plain), at(50_000 + WAIT));
+}
+
+// ── promoted masters ────────────────────────────────────────────────────────────────────────────────────────
+
+/// Later clients count from the time that the first one has stored.
+/// Guarantee: Failover behind one address
+#[test]
+fn promoted_master_waits_for_clients_of_the_former_one() {
+    for (date, left_at, votes_from) in [
+        (None, LEFT_WITHIN, LEFT_WITHIN + WAIT),
+        (dated(0), LEFT_WITHIN, LEFT_WITHIN + WAIT),
+        (dated(4_000), 1_000, 1_000 + WAIT),
+        (dated(LEFT_WITHIN + 2_000), 0, WAIT - 988),
+        (dated(60_000), 0, 0),
+    ] {
+        let mut stage = Stage { date, ..Stage::new(settings(), promoted("b", "s", "r")) };
+        stage.connect(0);
+        let waits = [Use::Renew, Use::Readmit, Use::Plain].map(|purpose| stage.from(purpose));
+        assert_eq!(waits, [left_at, left_at, votes_from].map(at), "{date:?}");
+        assert_eq!(stage.voter.readiness().epoch(), date.map_or(0, |date| date.epoch));
+    }
+}
+
+#[test]
+fn master_that_restarts_from_its_snapshot_renews_at_once() {
+    let stage = Stage::connected(ServerFacts { has_never_replicated: true, ..promoted("b", "s", "r") });
+    assert_eq!([stage.from(Use::Renew), stage.from(Use::Plain)], [at(0), at(LEFT_WITHIN + WAIT)]);
+}
+
+fn in_cluster(server: ServerFacts) -> Stage {
+    Stage::new(VoterSettings { topology: Topology::Cluster, ..settings() }, server)
+}
+
+/// Until then, the former master may have granted locks.
+#[test]
+fn promotion_in_a_cluster_counts_from_when_it_has_settled() {
+    let mut stage = Stage { date: dated(1_999), ..in_cluster(promoted("b", "s", "r")) };
+    assert_eq!(stage.connect(0), [Output::Leave(Departure::JustPromoted)]);
+    stage.date = dated(4_000);
+    assert_eq!(stage.connect(0), []);
+    assert_eq!(stage.from(Use::Plain), at(WAIT - 988));
+}
+
+#[test]
+fn second_promotion_does_not_inherit_the_age_of_the_first() {
+    let mut stage = in_cluster(promoted("b", "s", "r"));
+    let mut own = stage.voter.clone();
+    assert_eq!(stage.connect(0), [Output::Leave(Departure::Undated)]);
+    own.learn_from_failed(stage.voter);
+    stage.voter = own;
+    assert_eq!(stage.connect(2_000), []);
+    stage.server = promoted("c", "t", "s");
+    assert_eq!(stage.connect(60_000), [Output::Leave(Departure::Undated)]);
+}
+
+#[test]
+fn master_of_a_cluster_without_a_run_id_may_be_promoted_at_each_connect() {
+    let mut stage = in_cluster(ServerFacts::default());
+    stage.connect(100);
+    assert_eq!([stage.from(Use::Renew), stage.from(Use::Plain)], [at(2_100), at(2_100 + WAIT)]);
+}
+
+// ── probes ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+/// No probe is answered, so each starts beside the earlier ones.
+/// Guarantee: Failover behind one address
+#[test]
+fn only_a_master_with_replicas_at_a_fixed_address_gets_probes() {
+    let replicated = || with_replica(master("a", "r"));
+    assert_eq!(Stage::connected(replicated()).probes_until(10_000, true), [3_000, 6_000, 9_000]);
+    assert_eq!(Stage::connected(replicated()).probes_until(1_000_000, false), [600_000]);
+    assert_eq!(Stage::connected(master("a", "r")).probes_until(10_000, true), [0_u64; 0]);
+    let mut stage = in_cluster(replicated());
+    stage.connect(0);
+    assert_eq!(stage.probes_until(10_000, true), [0_u64; 0]);
+}
+
+/// Guarantee: Failover behind one address
+#[test]
+fn look_that_shows_a_first_replica_begins_the_probes() {
+    let mut stage = Stage::connected(master("a", "r"));
+    stage.server = with_replica(master("a", "s"));
+    assert_eq!(stage.play(1_000, Input::VotesSent), [Output::Deliver]);
+    assert_eq!(stage.probes_until(3_000, true), [3_000]);
+    assert_eq!(stage.probed(3_000, &promoted("b", "t", "s")), [Output::Leave(Departure::Replaced)]);
+}
+
+/// Guarantee: Failover behind one address
+#[test]
+fn commands_wait_for_a_probe_only_after_a_pause_and_only_briefly() {
+    let server = with_replica(master("a", "r"));
+    for (now, probes, waits) in [(2_999, false, false), (3_999, true, false), (4_000, true, true)] {
+        let mut stage = Stage::connected(server.clone());
+        let has_probed = stage.tell(now, Input::CommandsReady) == [Output::Probe];
+        assert_eq!((has_probed, stage.voter.delays_commands()), (probes, waits), "at {now} ms");
+    }
+    let mut stage = Stage::connected(server.clone());
+    for now in [3_000, 50_000] {
+        stage.tell(now, Input::CommandsReady);
+    }
+    stage.probed(3_000, &server);
+    assert!(stage.voter.delays_commands(), "that reply may be from before the pause");
+    stage.probed(50_000, &server);
+    assert!(!stage.voter.delays_commands());
+
+    stage.play(60_000, Input::Tick { holds_locks: true });
+    assert_eq!((stage.voter.delays_commands(), stage.voter.wake_at()), (true, at(61_000)));
+    stage.tell(61_000, Input::Tick { holds_locks: true });
+    assert!(!stage.voter.delays_commands(), "the probe is silent");
+}
+
+/// Guarantee: Failover behind one address
+#[test]
+fn client_leaves_only_for_a_master_that_continues_a_history_of_its_server() {
+    let own = promoted("b", "s", "r");
+    let mut replica = promoted("c", "t", "s");
+    replica.replication.is_replica = true;
+    for (found, is_successor) in [
+        (own.clone(), false),
+        (replica, false),
+        (master("c", "t"), false),
+        (promoted("c", "t", "x"), false),
+        (promoted("c", "t", "s"), true),
+        (promoted("c", "t", "r"), true),
+    ] {
+        assert_eq!(
+            !Stage::connected(own.clone()).probed(3_000, &found).is_empty(),
+            is_successor,
+            "{found:?}"
+        );
+    }
+    assert_eq!(Stage::connected(own).tell(3_000, Input::Probed { began_at: at(3_000), found: None }), []);
+}
