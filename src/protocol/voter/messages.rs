@@ -97,6 +97,8 @@ pub enum CheckReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
     OtherProcess,
+    /// The server was a replica in between, so another master may have granted locks that it lacks.
+    WasReplica,
     /// A probe has found a successor.
     Replaced,
     /// A master of a cluster has not [settled](super::takeover::SETTLED).
@@ -110,6 +112,9 @@ impl Departure {
         match self {
             Departure::OtherProcess => {
                 "no longer reports the same run_id: it may have restarted behind a proxy"
+            }
+            Departure::WasReplica => {
+                "has been a replica since the connect, so it may lack the locks of another master"
             }
             Departure::Replaced => "was replaced: its address now leads to a promoted replica",
             Departure::JustPromoted => {

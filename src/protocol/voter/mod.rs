@@ -98,7 +98,7 @@ impl Voter {
             (Input::VotesSent, Connection::Open(open)) => open.checks.confirm_votes(now, out),
             (Input::Checked(reply), Connection::Open(open)) => {
                 if let CheckReply::Look { look, replication, .. } = &reply {
-                    if let Some(departure) = open.contradiction_in(look) {
+                    if let Some(departure) = open.contradiction_in(look, replication) {
                         return self.leave(departure, out);
                     }
                     open.learn(replication, &mut self.histories, self.readiness.settings());
@@ -191,8 +191,14 @@ impl Voter {
 
 impl OpenConnection {
     /// Returns why the server is no longer that of the handshake.
-    fn contradiction_in(&self, look: &Look) -> Option<Departure> {
-        (self.run_id.is_some() && look.server.run_id != self.run_id).then_some(Departure::OtherProcess)
+    fn contradiction_in(&self, look: &Look, replication: &Replication) -> Option<Departure> {
+        if self.run_id.is_some() && look.server.run_id != self.run_id {
+            return Some(Departure::OtherProcess);
+        }
+        // Redis keeps connections open through `REPLICAOF`. If a healthy master takes a new id, it has no former one.
+        let is_same =
+            replication.id == self.replication.id && replication.former_id == self.replication.former_id;
+        (replication.former_id.is_some() && !is_same).then_some(Departure::WasReplica)
     }
 
     /// A look can show that the master has got its first replica.

@@ -314,6 +314,24 @@ fn master_that_restarts_from_its_snapshot_renews_at_once() {
     assert_eq!([stage.from(Use::Renew), stage.from(Use::Plain)], [at(0), at(LEFT_WITHIN + WAIT)]);
 }
 
+/// Guarantee: Failover behind one address
+#[test]
+fn server_that_was_a_replica_in_between_is_left_before_its_votes_count() {
+    let before = promoted("a", "s", "r");
+    for (now, expected) in [
+        (before.clone(), Output::Deliver),
+        // It has dropped its backlog.
+        (master("a", "t"), Output::Deliver),
+        (promoted("a", "t", "x"), Output::Leave(Departure::WasReplica)),
+        // It has copied the same master a second time.
+        (promoted("a", "t", "r"), Output::Leave(Departure::WasReplica)),
+    ] {
+        let mut stage = Stage::connected(before.clone());
+        stage.server = now;
+        assert_eq!(stage.play(60_000, Input::VotesSent), [expected], "{:?}", stage.server);
+    }
+}
+
 fn in_cluster(server: ServerFacts) -> Stage {
     Stage::new(VoterSettings { topology: Topology::Cluster, ..settings() }, server)
 }

@@ -5,8 +5,11 @@ use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
 use harness::proxy::Proxy;
-use harness::{FOREIGN, SHORT_TTL, Server, is_redis_6, over, promptly, renewed, soon, unprotected, until};
-use redlock_quorum::{AcquireError, LeaderChange, Redlock, RedlockBuilder, RestartProtection};
+use harness::{
+    FOREIGN, LONG_TTL, PROMPT, SHORT_TTL, Server, is_redis_6, over, promptly, renewed, soon, unprotected,
+    until,
+};
+use redlock_quorum::{AcquireError, AnyLock, LeaderChange, Redlock, RedlockBuilder, RestartProtection};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
@@ -70,6 +73,22 @@ impl Pair {
 
 async fn connect(builder: RedlockBuilder) -> Redlock {
     promptly(builder.connect()).await.expect("the master answers")
+}
+
+/// Returns how long the server cannot vote for this lock. Panics if it can.
+async fn wait_for(lock: impl Into<AnyLock>) -> Duration {
+    let lock = lock.into();
+    promptly(async {
+        loop {
+            match lock.clone().try_acquire().await.map(drop) {
+                Err(AcquireError::NotReady { ready_in, .. }) => return ready_in,
+                // The client has not reconnected yet.
+                Err(AcquireError::NoQuorum(_)) => sleep(Duration::from_millis(20)).await,
+                result => panic!("{result:?}"),
+            }
+        }
+    })
+    .await
 }
 
 /// Counts the connections of clients. Those of the test use RESP2.
@@ -145,6 +164,22 @@ async fn holder_leaves_a_master_that_has_restarted_beside_its_successor() {
     assert!(guard.is_valid(), "the server is not its own successor");
     pair.address.lead_to(pair.replica.port());
     promptly(guard.lost()).await;
+}
+
+/// The address moves to the replica, which grants a lock and crashes. Then it moves back. Redis has kept the connection of
+/// the idle client open, and the witness is the same.
+/// Guarantee: Failover behind one address
+#[tokio::test]
+async fn idle_client_gets_no_vote_after_a_failback() {
+    let mut pair = Pair::start().await;
+    let idle = connect(pair.protected(LONG_TTL)).await;
+    drop(promptly(idle.mutex("first").acquire()).await.expect("free"));
+    pair.fail_over().await;
+    pair.master.follow(&pair.replica).await;
+    pair.replica.kill();
+    pair.master.type_in::<()>("REPLICAOF NO ONE").await;
+    pair.address.lead_to(pair.master.port());
+    assert!(wait_for(idle.mutex("job")).await > LONG_TTL - PROMPT);
 }
 
 /// The clients connect before the master has a replica, which changes its `master_replid`.

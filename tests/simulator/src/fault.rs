@@ -30,6 +30,8 @@ pub enum Fault {
     /// The address of a node leads new connections to its promoted replica, which has the data of the last [copy](Fault::Copy).
     /// The former master keeps running, and keeps its connections.
     Move(NodeIndex),
+    /// The new master crashes. The former one has copied it, is promoted, and gets its address back. Its connections are still open.
+    MoveBack(NodeIndex),
     /// The former master stops, after the address has [moved](Fault::Move).
     StopFormer(NodeIndex),
     /// An empty server with a long uptime takes over the address of a node.
@@ -124,6 +126,7 @@ impl Fault {
                 | Fault::HiddenRestart(_)
                 | Fault::Promote(_)
                 | Fault::Move(_)
+                | Fault::MoveBack(_)
                 | Fault::Return(_)
                 | Fault::Replace(_)
                 | Fault::Resync(_)
@@ -248,6 +251,9 @@ impl fmt::Display for Fault {
             Fault::Promote(node) => write!(f, "the replica of n{} takes over", node + 1),
             Fault::Return(node) => write!(f, "the former master of n{} takes over again", node + 1),
             Fault::Move(node) => write!(f, "the address of n{} moves to its replica", node + 1),
+            Fault::MoveBack(node) => {
+                write!(f, "the address of n{} moves back to its former master", node + 1)
+            }
             Fault::StopFormer(node) => write!(f, "the former master of n{} stops", node + 1),
             Fault::Replace(node) => write!(f, "n{} is another server now", node + 1),
             Fault::Attach(node) => write!(f, "n{} gets its first replica", node + 1),

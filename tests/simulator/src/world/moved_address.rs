@@ -34,6 +34,17 @@ impl World {
         server.beside = Some(Box::new(former));
     }
 
+    pub(super) fn move_address_back(&mut self, node: NodeIndex) {
+        self.outlast_looks();
+        let server = &mut *self.servers[node];
+        let mut former = *server.beside.take().expect("the address has moved");
+        let boot = former.boot;
+        former.succeed(server);
+        *server = former;
+        self.keep_connections(node, boot);
+        self.stop_former_master(node);
+    }
+
     pub(super) fn stop_former_master(&mut self, node: NodeIndex) {
         self.servers[node].beside = None;
         let boot = self.servers[node].boot;

@@ -183,7 +183,12 @@ impl World {
                 }
                 FaultClass::MovedAddresses if server.up => {
                     offer(Fault::Copy(node));
-                    offer(if server.beside.is_some() { Fault::StopFormer(node) } else { Fault::Move(node) });
+                    if server.beside.is_some() {
+                        offer(Fault::MoveBack(node));
+                        offer(Fault::StopFormer(node));
+                    } else {
+                        offer(Fault::Move(node));
+                    }
                 }
                 FaultClass::Replacement if server.up => {
                     offer(Fault::Replace(node));
