@@ -145,7 +145,6 @@ impl Voter {
             checks: Checks::new(now, settings.uses_witness()),
             probes: Probes::new(opened_at, settings.quorum_timeout),
         };
-        self.histories = SharedHistories::default();
         open.learn(&server.replication, &mut self.histories, &settings);
         self.connection = Connection::Open(Box::new(open));
     }

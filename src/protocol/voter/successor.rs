@@ -37,7 +37,8 @@ pub const LEFT_WITHIN: Duration = FRESH_FOR.saturating_add(MAX_PATIENCE);
 const MAX_HISTORIES: usize = 8;
 
 /// The last histories of a node that a replica may have copied. A server takes a new id when it drops its
-/// backlog or restarts, but its successor knows only the old one.
+/// backlog or restarts, but its successor knows only the old one. Kept across reconnects, because a server that
+/// restarts from its append-only file reports no former id.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct SharedHistories(VecDeque<Arc<str>>);
 

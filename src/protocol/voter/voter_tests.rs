@@ -436,3 +436,18 @@ fn client_leaves_only_for_a_master_that_continues_a_history_of_its_server() {
     }
     assert_eq!(Stage::connected(own).tell(3_000, Input::Probed { began_at: at(3_000), found: None }), []);
 }
+
+/// Its replica was promoted meanwhile, but the address moves only later.
+/// Guarantee: Failover behind one address
+#[test]
+fn restarted_master_is_probed_for_the_heirs_of_its_former_history() {
+    let mut stage = Stage::connected(with_replica(master("a", "r")));
+    // The second replica returns to it, and the client reconnects once more.
+    for (now, restarted) in [(1_000, master("b", "s")), (10_000, with_replica(master("b", "t")))] {
+        stage.server = restarted.clone();
+        stage.connect(now);
+        assert_eq!(stage.probes_until(now + 3_000, true), [now + 3_000]);
+        assert_eq!(stage.probed(now + 3_000, &restarted), []);
+        assert_eq!(stage.probed(now + 3_000, &promoted("c", "u", "r")), [Output::Leave(Departure::Replaced)]);
+    }
+}

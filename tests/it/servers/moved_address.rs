@@ -166,6 +166,19 @@ async fn holder_leaves_a_master_that_has_restarted_beside_its_successor() {
     promptly(guard.lost()).await;
 }
 
+/// A server that restarts without a snapshot reports no former history, so only the client remembers it.
+/// Guarantee: Failover behind one address
+#[tokio::test]
+async fn holder_leaves_a_restarted_master_that_has_forgotten_its_history() {
+    let mut pair = Pair::start().await;
+    let holder = connect(pair.unprotected()).await;
+    pair.replica.type_in::<()>("REPLICAOF NO ONE").await;
+    pair.master.restart_empty().await;
+    let guard = promptly(holder.mutex("job").acquire()).await.expect("free");
+    pair.address.lead_to(pair.replica.port());
+    promptly(guard.lost()).await;
+}
+
 /// The address moves to the replica, which grants a lock and crashes. Then it moves back. Redis has kept the connection of
 /// the idle client open, and the witness is the same.
 /// Guarantee: Failover behind one address

@@ -30,6 +30,9 @@ pub enum Fault {
     /// The address of a node leads new connections to its promoted replica, which has the data of the last [copy](Fault::Copy).
     /// The former master keeps running, and keeps its connections.
     Move(NodeIndex),
+    /// A master crashes, and its replica is promoted. Before the address [moves](Fault::Move), the master restarts from its
+    /// append-only file, which has no replication id.
+    Revive(NodeIndex),
     /// The new master crashes. The former one has copied it, is promoted, and gets its address back. Its connections are still open.
     MoveBack(NodeIndex),
     /// The former master stops, after the address has [moved](Fault::Move).
@@ -254,6 +257,7 @@ impl fmt::Display for Fault {
             Fault::MoveBack(node) => {
                 write!(f, "the address of n{} moves back to its former master", node + 1)
             }
+            Fault::Revive(node) => write!(f, "n{} restarts beside its promoted replica", node + 1),
             Fault::StopFormer(node) => write!(f, "the former master of n{} stops", node + 1),
             Fault::Replace(node) => write!(f, "n{} is another server now", node + 1),
             Fault::Attach(node) => write!(f, "n{} gets its first replica", node + 1),

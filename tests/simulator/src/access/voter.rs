@@ -6,6 +6,11 @@ impl Voter {
         self.restart_check = RestartCheck::new(*self.readiness.settings());
     }
 
+    /// Forgets which histories a replica may have copied.
+    pub fn forget_histories(&mut self) {
+        self.histories = SharedHistories::default();
+    }
+
     /// Forgets that the client has seen a witness on the node.
     pub fn forget_witness(&mut self) {
         self.readiness.witness = WitnessCheck::new(*self.readiness.settings());

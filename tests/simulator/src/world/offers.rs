@@ -189,6 +189,10 @@ impl World {
                     } else {
                         offer(Fault::Move(node));
                     }
+                    // A client that has never seen the history of the replica cannot know its heir.
+                    if server.shared_history == Some(0) {
+                        offer(Fault::Revive(node));
+                    }
                 }
                 FaultClass::Replacement if server.up => {
                     offer(Fault::Replace(node));
