@@ -197,8 +197,24 @@ async fn first_lock_on_an_old_server_waits_only_after_a_sign_of_loss() {
         ("FLUSHALL", true),
         ("SWAPDB 0 1", true),
         ("CONFIG RESETSTAT", true),
+        // A script may have deleted each key that it has found.
+        ("SCAN 0", true),
+        ("KEYS *", true),
+        ("HSCAN cache 0", is_redis_6()),
     ];
     join_all(histories.map(scenario)).await;
+}
+
+/// It would cost each later namespace of the server its first use without a wait.
+#[tokio::test]
+async fn no_lock_job_or_diagnosis_searches_for_keys() {
+    let server = Server::start_for(SHORT_TTL).await;
+    let redlock = voting_client(builder(server.address())).await;
+    promptly(try_each_kind(&redlock)).await;
+    promptly(redlock.once("report").every(HOUR).run(async |_| ())).await.expect("free");
+    promptly(redlock.mutex("mutex").inspect()).await.expect("the server runs");
+    redlock.diagnose().await;
+    assert_eq!([server.calls("scan").await, server.calls("keys").await], [0, 0]);
 }
 
 /// Redis 8 does not count a flush whose client has left before its end.
