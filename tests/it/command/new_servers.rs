@@ -1,9 +1,10 @@
 //! The wait for a server that has just started.
 
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
-use futures::future::join_all;
-use harness::{Server, promptly, until};
+use futures::future::{join, join_all};
+use harness::{FOREIGN, Server, promptly, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{next_message, output_of};
@@ -46,6 +47,27 @@ async fn extra_lengthy_wait_for_a_new_server_is_explained_only_to_a_person() {
         );
         assert!(!text.contains("still connecting"), "{text}");
     }
+}
+
+/// The first command after a flush begins the wait, however much later it comes.
+#[tokio::test]
+async fn time_limit_does_not_count_the_wait_for_a_flushed_server() {
+    let server = Server::start().await;
+    server.type_in::<()>("FLUSHDB").await;
+    server.set("redlock:held", FOREIGN).await;
+    let mut commands = ["free", "held"].map(|name| {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+        command.env("REDLOCK_NODES", server.address()).env("REDLOCK_TTL", "6s").env("REDLOCK_MAX_TTL", "6s");
+        command.args(["run", name, "--wait", "3s", "--", "true"]).kill_on_drop(true);
+        command
+    });
+    let started = Instant::now();
+    let [free, held] = commands.each_mut().map(|command| command.output());
+    let (free, held) = promptly(join(free, held)).await;
+    let (free, held) = (free.expect("started"), held.expect("started"));
+    assert!(free.status.success() && free.stderr.is_empty(), "{free:?}");
+    assert_eq!(held.status.code(), Some(75), "{held:?}");
+    assert!(started.elapsed() > Duration::from_secs(6 + 2), "the limit is left for the holder");
 }
 
 #[tokio::test]
