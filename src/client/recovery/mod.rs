@@ -21,6 +21,7 @@ use crate::protocol::round::{Round, RoundId};
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
 use crate::protocol::voter::readiness::Use;
+use crate::protocol::voter::settings::RestartProtection;
 use crate::protocol::voter::wait::{Loss, WaitCause};
 use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, NodeAnswer, NodeIndex};
 use crate::system::clock::{Clock, strict_timeout_at, timeout_at};
@@ -64,12 +65,16 @@ impl NodeRecovery {
         namespace: &str,
         config: &Arc<LockConfig>,
         after_data_loss: FencingAfterDataLoss,
+        protection: RestartProtection,
     ) -> Arc<Self> {
         let shared_config = SharedConfig::of(&config.nodes, config.quorum, config.max_ttl);
         let key = Key::of_lock(namespace, b"");
         let nonces = context.entropy.draw().lease_id.0;
-        let marker_recovery =
+        let mut marker_recovery =
             MarkerRecovery::new(key.clone(), config, shared_config, after_data_loss, nonces);
+        if protection == RestartProtection::Off {
+            marker_recovery.forget_use_after_a_flush();
+        }
         let proposer = Proposer::new(context.clock.wall_clock_at_origin());
         Arc::new(NodeRecovery {
             context: Arc::downgrade(context),

@@ -10,7 +10,7 @@ use futures::future::{join, join_all};
 use harness::age::NAMESPACE;
 use harness::cluster::RedisCluster;
 use harness::rewriter::Rewriter;
-use harness::{PROMPT, SHORT_TTL, Server, is_redis_6, promptly, until};
+use harness::{Cluster, PROMPT, SHORT_TTL, Server, is_redis_6, promptly, until};
 use redlock_quorum::{
     AcquireError, Guard, NodeConfig, Once, Redlock, RedlockBuilder, Renewal, RestartProtection, RunError,
     Skipped,
@@ -18,7 +18,7 @@ use redlock_quorum::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::common::{HOUR, all_vote, connected, secs};
+use crate::common::{HOUR, all_vote, awaiting_all, connected, secs};
 
 const WITNESS: &str = "redlock#witness";
 const EVICTING: [&str; 4] = ["--maxmemory", "8mb", "--maxmemory-policy", "volatile-ttl"];
@@ -321,6 +321,40 @@ async fn bootstrap_ends_the_wait_only_in_the_namespace_of_the_witness() {
     operator.bootstrap().await.expect("the server runs");
     drop(redlock.mutex("job").try_acquire().await.expect("no wait"));
     drop(redlock.fenced_mutex("fenced").try_acquire().await.expect("no wait"));
+}
+
+#[tokio::test]
+async fn flush_between_tests_costs_a_client_without_protection_no_wait() {
+    for nodes in [1, 3] {
+        let cluster = Cluster::start(nodes).await;
+        let builder = || awaiting_all(cluster.builder().restart_protection(RestartProtection::Off));
+        let (shared, mut last_token) = (connected(builder()).await, None);
+        for test in 0..6 {
+            join_all(cluster.servers.iter().map(|server| server.type_in::<()>("FLUSHDB"))).await;
+            // A new client knows none of the earlier tokens.
+            let redlock = if test == 3 { connected(builder()).await } else { shared.clone() };
+            let mutex = redlock.fenced_mutex("job");
+            let guard =
+                if test % 2 == 0 { promptly(mutex.acquire()).await } else { mutex.try_acquire().await };
+            let guard = guard.expect("no wait");
+            assert!(last_token < Some(guard.fencing_token()), "test {test} on {nodes} nodes");
+            last_token = Some(guard.fencing_token());
+            promptly(guard.release()).await.expect("held");
+            all_vote(&redlock).await;
+        }
+    }
+}
+
+/// Strict clients share the marker, and the witness shows them no restart with data.
+#[tokio::test]
+async fn restart_with_data_keeps_its_wait_for_fenced_locks_without_protection() {
+    let mut server = Server::start_for(SHORT_TTL).await;
+    let redlock = voting_client(builder(server.address()).restart_protection(RestartProtection::Off)).await;
+    server.type_in::<()>("SAVE").await;
+    server.restart_with_its_data(&[]).await;
+    all_vote(&redlock).await;
+    let error = redlock.fenced_mutex("job").try_acquire().await.err();
+    assert!(matches!(error, Some(AcquireError::NotReady { .. })), "{error:?}");
 }
 
 #[tokio::test]

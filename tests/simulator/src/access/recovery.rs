@@ -9,6 +9,7 @@ impl MarkerRecovery {
             quorum: _,
             shared_config: _,
             drift: _,
+            forgets_use: _,
             timeout: _,
             quorum_timeout: _,
             // This names the client.

@@ -41,6 +41,9 @@ impl Fencing {
         let nonces = (client as u128 + 1) << 64;
         let mut marker_recovery =
             MarkerRecovery::new(World::key(), &config, shared_config, scope.after_data_loss, nonces);
+        if !scope.voter_settings().is_protected() {
+            marker_recovery.forget_use_after_a_flush();
+        }
         if scope.must_reach_all {
             // A client with a wrong list that reaches no refusing node can open its own majority, as the guarantees say. If each clock
             // seems wrong, it must reach all.
