@@ -30,8 +30,7 @@ impl Handshake {
                 [greeting.server.uptime, look.age()].into_iter().flatten().any(|age| witness.is_young(age));
             // Lets the wait of fenced locks run together with that of plain ones: see `marker.lua`.
             needs_date = (replacement.is_some() || has_young_part) && greeting.server.always_master;
-            needs_look =
-                replacement.is_some() || verdict == Verdict::Intact && witness.could_skip_wait(look);
+            needs_look = replacement.is_some() || verdict == Verdict::Intact && witness.could_skip_wait(look);
             out.extend(needs_look.then_some(Output::Ask(Check::Look { replacement, has_statistics: true })));
         }
         needs_date |=

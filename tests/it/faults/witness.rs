@@ -211,7 +211,8 @@ async fn no_lock_job_or_diagnosis_searches_for_keys() {
     let server = Server::start_for(SHORT_TTL).await;
     let redlock = voting_client(builder(server.address())).await;
     promptly(try_each_kind(&redlock)).await;
-    promptly(redlock.once("report").every(HOUR).run(async |_| ())).await.expect("free");
+    let job = promptly(redlock.once("report").every(HOUR).run(async |_| ())).await;
+    assert!(matches!(job, Ok(Once::Ran(()))), "{job:?}");
     promptly(redlock.mutex("mutex").inspect()).await.expect("the server runs");
     redlock.diagnose().await;
     assert_eq!([server.calls("scan").await, server.calls("keys").await], [0, 0]);
