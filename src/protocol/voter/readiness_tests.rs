@@ -1,8 +1,8 @@
 use super::*;
-use crate::protocol::fencing::marker::SharedConfig;
+use crate::protocol::fencing::marker::{Nonce, SharedConfig};
 use crate::protocol::fencing::token::FencingToken;
 use crate::protocol::voter::witness::{Look, ServerState};
-use crate::protocol::wire::{Key, Usage, Value};
+use crate::protocol::wire::{Intent, Key, Usage, Value};
 
 const TTL: Ttl = Ttl::from_millis(10_000);
 /// [`TTL`] and its drift allowance.
@@ -90,6 +90,24 @@ fn connect_waits_for_fenced_locks_only_if_that_takes_little_longer() {
     for (plain, expected) in [(WAIT, with_marker), (8_000, with_marker), (7_000, at(7_000)), (0, at(0))] {
         let wait = Voters([new_server(plain, 0)].into()).short_wait(at(0));
         assert_eq!(wait.map(|(_, wait)| wait.from), Some(expected), "plain locks from {plain} ms");
+    }
+}
+
+/// Guarantee: Failover behind one address
+#[test]
+fn promoted_master_gets_no_renewal_and_begins_no_fenced_wait_beside_its_former_one() {
+    let (key, value) = (Key::of_lock("", b"k"), Value::from_wire(b"v"));
+    let shared_config = SharedConfig::of(&["a".into()], Quorum::of(1), TTL);
+    let marker = |intent| Command::CheckMarker { key: key.clone(), nonce: Nonce(1), shared_config, intent };
+    let vote_check = VoteCheck::ByClient;
+    let extend = Command::Extend { key: key.clone(), value, ttl: TTL, restore_missing: false, vote_check };
+    let takeover = Takeover { promotion: None, waits_from: at(20), renews_from: at(10) };
+    let node = Readiness { takeover, ..Readiness::always() };
+    for (command, sent_from) in
+        [(extend, 10), (marker(Intent::Read), 20), (marker(Intent::Peek), 0), (acquire(key.clone()), 0)]
+    {
+        let first = (0..).find(|now| node.refusal_of(&command, at(*now)).is_none());
+        assert_eq!(first, Some(sent_from), "{command:?}");
     }
 }
 

@@ -5,7 +5,7 @@ pub(crate) mod busy_locks;
 
 use std::ops::Range;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use harness::pausable::PausableClient;
@@ -84,6 +84,23 @@ pub(crate) async fn all_vote(redlock: &Redlock) {
         diagnosis.voting() == diagnosis.nodes().len()
     })
     .await;
+}
+
+/// Returns until when too few nodes can vote for a plain lock, without waiting for that. Panics if enough can. The simulator
+/// and the tests of the voter show that the wait ends at this time.
+pub(crate) async fn end_of_wait(mutex: Mutex) -> Instant {
+    let mut end = None;
+    until("a node that cannot vote yet", async || {
+        match mutex.clone().try_acquire().await {
+            Err(AcquireError::NotReady { ready_in, .. }) => end = Some(Instant::now() + ready_in),
+            // The client has not reconnected yet.
+            Err(AcquireError::NoQuorum(_)) => {}
+            result => panic!("{result:?}"),
+        }
+        end.is_some()
+    })
+    .await;
+    end.expect("the condition")
 }
 
 /// Lets all nodes vote for fenced locks. One `bootstrap` leaves out a node that is slow, or still connecting.

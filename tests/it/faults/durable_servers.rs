@@ -1,6 +1,6 @@
 //! The conditions of `appendfsync_always`: what clients check, and the manual's steps for a torn append-only file.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join;
 use harness::pausable::PausableClient;
@@ -11,7 +11,7 @@ use redlock_quorum::{AcquireError, Guard, NodeConfig, Redlock, RedlockBuilder, S
 
 use super::data_loss::ON_A_VOLUME;
 use super::restart_protection::{guarded, write_transaction};
-use crate::common::{acquired, all_vote, connected, tried};
+use crate::common::{acquired, all_vote, connected, end_of_wait, tried};
 
 const NEVER_CUTS: [&str; 2] = ["--aof-load-truncated", "no"];
 const STEPS: &str = "docs/servers.md#a-torn-append-only-file";
@@ -85,16 +85,16 @@ async fn assert_waits(redlock: &Redlock, setting: &str) {
 ///
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn lengthy_server_that_cuts_its_file_gives_no_second_holder() {
+async fn server_that_cuts_its_file_gives_no_second_holder() {
     let mut server = server_with_a_torn_file().await;
     let (_client, holder) = paused_holder(&server).await;
+    let valid_until = Instant::now() + holder.remaining();
     server.restart_with_its_data(&[]).await;
     assert_eq!(server.value("redlock:job").await, None);
 
     let rival = checking(server.address()).connect_lazy().expect("valid settings");
     assert_waits(&rival, "aof-load-truncated is yes, not no").await;
-    let _guard = acquired(rival.mutex("job").wait_forever()).await;
-    assert!(holder.remaining().is_zero());
+    assert!(end_of_wait(rival.mutex("job")).await > valid_until);
 }
 
 /// Only newer versions of Redis have this setting. The others keep the option.

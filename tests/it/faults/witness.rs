@@ -18,7 +18,7 @@ use redlock_quorum::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::common::{HOUR, all_vote, awaiting_all, connected, secs};
+use crate::common::{HOUR, all_vote, awaiting_all, connected, end_of_wait, secs};
 
 const WITNESS: &str = "redlock#witness";
 const EVICTING: [&str; 4] = ["--maxmemory", "8mb", "--maxmemory-policy", "volatile-ttl"];
@@ -146,15 +146,11 @@ async fn eviction_that_is_turned_on_later_is_noticed() {
 }
 
 #[tokio::test]
-async fn extra_lengthy_idle_client_replaces_the_witness_so_that_its_next_try_works() {
+async fn idle_client_replaces_the_witness() {
     let server = Server::start_for(SHORT_TTL).await;
-    let redlock = voting_client(builder(server.address())).await;
+    let _redlock = voting_client(builder(server.address())).await;
     server.type_in::<()>("FLUSHDB").await;
     until("a new witness", async || server.value(WITNESS).await.is_some()).await;
-    let written = server.expiry(WITNESS).await.expect("a key with an expiry");
-    let is_old = async || server.expiry(WITNESS).await < Some(written - SHORT_TTL - secs(1));
-    until("an old witness", is_old).await;
-    drop(redlock.mutex("job").try_acquire().await.expect("the wait is over"));
 }
 
 #[tokio::test]
@@ -284,18 +280,6 @@ async fn extra_lengthy_mutex_and_then_election_wait_once_on_a_new_server() {
         Err(AcquireError::NotReady { ready_in, .. }) => assert!(ready_in < SHORT_TTL / 2, "{ready_in:?}"),
         result => drop(result.expect("the server votes")),
     }
-}
-
-/// As after `redlock status`, which has waited, but writes no witness.
-#[tokio::test]
-async fn extra_lengthy_connect_does_not_wait_for_fenced_locks_if_plain_ones_are_ready_much_earlier() {
-    let server = Server::start_new(&[]).await;
-    let uptime = async || server.info("server", "uptime_in_seconds").await.parse::<u64>().expect("a number");
-    until("an almost old server", async || uptime().await >= SHORT_TTL.as_secs() - 1).await;
-    let redlock = connected(builder(server.address())).await;
-    drop(redlock.mutex("job").try_acquire().await.expect("connect has waited"));
-    let fenced = redlock.fenced_mutex("job").try_acquire().await;
-    assert!(is_redis_6() || matches!(fenced, Err(AcquireError::NotReady { .. })), "{fenced:?}");
 }
 
 #[tokio::test]
@@ -459,7 +443,7 @@ async fn hiding_proxy(server: &Server, restarted: &Server, picks: Picks) -> Stri
 /// The second server has the witness, as after a restart from a snapshot. Only its `run_id` differs.
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn lengthy_restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
+async fn restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
     let scenario = async |picks: Picks| {
         let (server, restarted) = join(Server::start_for(SHORT_TTL), Server::start_new(&[])).await;
         let proxy = hiding_proxy(&server, &restarted, picks).await;
@@ -474,10 +458,9 @@ async fn lengthy_restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_e
             match rival.mutex("job").try_acquire().await {
                 Ok(_) => return assert!(Instant::now() >= valid_until, "two holders"),
                 Err(error) if error.is_held() => {}
-                Err(_) => break,
+                Err(_) => return assert!(end_of_wait(rival.mutex("job")).await >= valid_until),
             }
         }
-        assert_granted_only_after(&rival, valid_until).await;
     };
     scenario(|commands| commands.contains(VOTE)).await;
     scenario(|commands| commands.contains(VOTE) && !commands.contains("INFO")).await;

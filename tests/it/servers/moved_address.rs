@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use futures::future::{join, join_all};
 use harness::proxy::Proxy;
 use harness::{
-    FOREIGN, LONG_TTL, PROMPT, SHORT_TTL, Server, is_redis_6, over, promptly, renewed, soon, unprotected,
-    until,
+    FOREIGN, LONG_TTL, SHORT_TTL, Server, is_redis_6, over, promptly, renewed, soon, unprotected, until,
 };
-use redlock_quorum::{AcquireError, AnyLock, LeaderChange, Redlock, RedlockBuilder, RestartProtection};
+use redlock_quorum::{AcquireError, LeaderChange, Redlock, RedlockBuilder, RestartProtection};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use crate::common::busy_locks::Busy;
+use crate::common::end_of_wait;
 
 /// All clients have left a former master after this time.
 const LEFT_WITHIN: Duration = Duration::from_secs(5);
@@ -73,22 +73,6 @@ impl Pair {
 
 async fn connect(builder: RedlockBuilder) -> Redlock {
     promptly(builder.connect()).await.expect("the master answers")
-}
-
-/// Returns how long the server cannot vote for this lock. Panics if it can.
-async fn wait_for(lock: impl Into<AnyLock>) -> Duration {
-    let lock = lock.into();
-    promptly(async {
-        loop {
-            match lock.clone().try_acquire().await.map(drop) {
-                Err(AcquireError::NotReady { ready_in, .. }) => return ready_in,
-                // The client has not reconnected yet.
-                Err(AcquireError::NoQuorum(_)) => sleep(Duration::from_millis(20)).await,
-                result => panic!("{result:?}"),
-            }
-        }
-    })
-    .await
 }
 
 /// Counts the connections of clients. Those of the test use RESP2.
@@ -192,7 +176,8 @@ async fn idle_client_gets_no_vote_after_a_failback() {
     pair.replica.kill();
     pair.master.type_in::<()>("REPLICAOF NO ONE").await;
     pair.address.lead_to(pair.master.port());
-    assert!(wait_for(idle.mutex("job")).await > LONG_TTL - PROMPT);
+    let moved_at = Instant::now();
+    assert!(end_of_wait(idle.mutex("job")).await > moved_at + LONG_TTL);
 }
 
 /// The clients connect before the master has a replica, which changes its `master_replid`.
@@ -211,46 +196,32 @@ async fn extra_lengthy_busy_locks_move_to_a_replica_that_was_added_later() {
 
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn lengthy_promoted_master_waits_for_clients_of_the_former_one() {
-    const MAX_TTL: Duration = Duration::from_secs(4);
+async fn promoted_master_waits_for_clients_of_the_former_one() {
     let pair = Pair::start().await;
-    let running = connect(pair.protected(MAX_TTL)).await;
-    drop(soon(FAILOVER, running.fenced_mutex("fenced").acquire()).await.expect("free"));
+    let running = connect(pair.protected(LONG_TTL)).await;
     let started = Instant::now();
     pair.fail_over().await;
     pair.address.reset();
-    // The last client counts from the time that the others have stored.
-    let clients = [(Some(running), Duration::ZERO), (None, Duration::ZERO), (None, MAX_TTL)];
-    let waits = clients.map(async |(running, starts_after)| {
-        sleep(starts_after).await;
-        let redlock =
-            running.unwrap_or_else(|| pair.protected(MAX_TTL).connect_lazy().expect("valid settings"));
-        let plain = redlock.mutex("plain").run(async |_| started.elapsed());
-        let (plain, fenced) =
-            join(plain, redlock.fenced_mutex("fenced").run(async |_, _| started.elapsed())).await;
-        [plain.expect("granted"), fenced.expect("granted")]
-    });
-    let waits = soon(FAILOVER, join_all(waits)).await.concat();
-    assert!(waits.iter().all(|wait| *wait > MAX_TTL + LEFT_WITHIN), "{waits:?}");
+    let newcomer = pair.protected(LONG_TTL).connect_lazy().expect("valid settings");
+    for redlock in [running, newcomer] {
+        assert!(end_of_wait(redlock.mutex("job")).await > started + LONG_TTL + LEFT_WITHIN);
+    }
 }
 
 /// Guarantee: Failover behind one address
 #[tokio::test]
 async fn replica_that_restarts_as_the_master_waits_as_long() {
-    const MAX_TTL: Duration = Duration::from_secs(2);
     if is_redis_6() {
         // It forgets its history then, so no probe finds it.
         return;
     }
     let mut pair = Pair::start().await;
-    drop(connect(pair.protected(MAX_TTL)).await);
     pair.replica.type_in::<()>("SAVE").await;
     pair.replica.restart_with_its_data(&[]).await;
     let started = Instant::now();
     pair.address.lead_to(pair.replica.port());
-    let newcomer = pair.protected(MAX_TTL).connect_lazy().expect("valid settings");
-    let _guard = soon(FAILOVER, newcomer.mutex("job").acquire()).await.expect("granted");
-    assert!(started.elapsed() > MAX_TTL + LEFT_WITHIN, "{:?}", started.elapsed());
+    let newcomer = pair.protected(LONG_TTL).connect_lazy().expect("valid settings");
+    assert!(end_of_wait(newcomer.mutex("job")).await > started + LONG_TTL + LEFT_WITHIN);
 }
 
 /// The key expires on the former master, where a client that has not left yet can take it.

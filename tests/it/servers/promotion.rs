@@ -20,22 +20,28 @@ async fn votes_at_once(node: impl Into<NodeConfig>) -> bool {
     }
 }
 
-/// Only the first clients wait. This is important for jobs that connect each time they run.
-async fn only_first_clients_wait(server: &Server) {
+async fn first_client_waits(server: &Server) {
     assert_ne!(server.info("replication", "second_repl_offset").await, "-1");
     assert!(!votes_at_once(server.address()).await, "the server may lack a lock that is still held");
-    until("new clients can vote at once", async || votes_at_once(server.address()).await).await;
+}
+
+/// Only the first clients wait. This is important for jobs that connect each time they run.
+async fn later_client_votes_at_once(server: &Server) {
+    // As if the first one had connected a minute ago.
+    server.type_in::<()>("HINCRBY redlock#node master_since -60000").await;
+    assert!(votes_at_once(server.address()).await);
 }
 
 /// Guarantee: Restart protection
 #[tokio::test]
-async fn extra_lengthy_only_the_first_clients_wait_for_a_promoted_server() {
+async fn only_the_first_clients_wait_for_a_promoted_server() {
     let (cluster, replica) = join(Cluster::start(1), Server::start()).await;
     let master = &cluster.servers[0];
     for (server, other) in [(&replica, master), (master, &replica), (&replica, master)] {
         server.follow(other).await;
         server.type_in::<()>("REPLICAOF NO ONE").await;
-        only_first_clients_wait(server).await;
+        first_client_waits(server).await;
+        later_client_votes_at_once(server).await;
     }
 }
 
@@ -50,18 +56,21 @@ async fn lengthy_only_the_first_clients_wait_for_a_restarted_master_with_replica
         until("a server that can save its data", async || !is_saving().await).await;
         master.type_in::<()>("SAVE").await;
         master.restart_with_its_data(&[]).await;
-        only_first_clients_wait(&master).await;
+        first_client_waits(&master).await;
+        // Its uptime counts, too.
+        until("new clients can vote at once", async || votes_at_once(master.address()).await).await;
     }
 }
 
 #[tokio::test]
-async fn lengthy_each_client_without_the_right_to_the_marker_waits_for_a_promoted_server() {
+async fn each_client_without_permission_for_the_marker_waits_for_a_promoted_server() {
     let (master, replica) = join(Server::start(), Server::start()).await;
     replica.follow(&master).await;
     replica.type_in::<()>("REPLICAOF NO ONE").await;
     replica.type_in::<()>("ACL SETUSER locks resetkeys ~redlock:* ~redlock#witness").await;
-    let without_the_right = || NodeConfig::new(replica.address()).username("locks").password("secret");
-    assert!(!votes_at_once(without_the_right()).await);
-    until("new clients can vote at once", async || votes_at_once(replica.address()).await).await;
-    assert!(!votes_at_once(without_the_right()).await);
+    let without_permission = || NodeConfig::new(replica.address()).username("locks").password("secret");
+    assert!(!votes_at_once(without_permission()).await);
+    first_client_waits(&replica).await;
+    later_client_votes_at_once(&replica).await;
+    assert!(!votes_at_once(without_permission()).await);
 }

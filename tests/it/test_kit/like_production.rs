@@ -227,3 +227,18 @@ fn heavy_nodes_like_production_never_have_two_holders_under_random_losses() {
     let without_protection = seeds.filter(|seed| run(*seed, RestartProtection::Off).1).take(4).count();
     assert!(without_protection > 3, "these faults are harmless without restart protection");
 }
+
+#[tokio::test(start_paused = true)]
+async fn lock_is_available_after_ready_in() {
+    for loss in LOSSES {
+        let nodes = MemoryNodes::like_production(3, 1);
+        let mutex = nodes.redlock().mutex("job");
+        (0..3).for_each(|node| loss(&nodes, node));
+        let refused = mutex.clone().try_acquire().await.expect_err("no node can vote");
+        let AcquireError::NotReady { ready_in, .. } = refused else { panic!("{refused:#}") };
+        tokio::time::sleep(ready_in - Duration::from_millis(2)).await;
+        mutex.clone().try_acquire().await.expect_err("too early");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        drop(mutex.try_acquire().await.expect("a majority can vote"));
+    }
+}
