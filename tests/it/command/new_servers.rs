@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
-use harness::{FOREIGN, Server, promptly, until};
+use harness::{FOREIGN, Server, promptly, soon, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{next_message, output_of};
@@ -68,6 +68,21 @@ async fn time_limit_does_not_count_the_wait_for_a_flushed_server() {
     assert!(free.status.success() && free.stderr.is_empty(), "{free:?}");
     assert_eq!(held.status.code(), Some(75), "{held:?}");
     assert!(started.elapsed() > Duration::from_secs(6 + 2), "the limit is left for the holder");
+}
+
+/// Without the outage, the command would wait for 15 s.
+#[tokio::test]
+async fn time_limit_counts_an_outage_during_the_wait_for_a_new_server() {
+    let mut server = Server::start_new(&[]).await;
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
+    command.env("REDLOCK_NODES", server.address()).env("REDLOCK_MAX_TTL", "14s").stderr(Stdio::piped());
+    let command = command.args(["run", "a", "-v", "--wait", "2s", "--", "true"]).kill_on_drop(true).spawn();
+    let mut command = command.expect("started");
+    let mut messages = BufReader::new(command.stderr.take().expect("a pipe")).lines();
+    assert!(next_message(&mut messages).await.contains("too few servers can vote yet"));
+    server.kill();
+    let status = soon(Duration::from_secs(10), command.wait()).await.expect("started");
+    assert_eq!(status.code(), Some(125));
 }
 
 #[tokio::test]
