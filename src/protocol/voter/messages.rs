@@ -97,7 +97,7 @@ pub enum CheckReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
     OtherProcess,
-    /// The server was a replica in between, so another master may have granted locks that it lacks.
+    /// The server is a replica, or was one in between, so another master may have granted locks that it lacks.
     WasReplica,
     /// A probe has found a successor.
     Replaced,

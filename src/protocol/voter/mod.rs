@@ -197,7 +197,8 @@ impl OpenConnection {
         // Redis keeps connections open through `REPLICAOF`. If a healthy master takes a new id, it has no former one.
         let is_same =
             replication.id == self.replication.id && replication.former_id == self.replication.former_id;
-        (replication.former_id.is_some() && !is_same).then_some(Departure::WasReplica)
+        (replication.is_replica || replication.former_id.is_some() && !is_same)
+            .then_some(Departure::WasReplica)
     }
 
     /// A look can show that the master has got its first replica.

@@ -44,7 +44,7 @@ pub(super) struct SharedHistories(VecDeque<Arc<str>>);
 
 impl SharedHistories {
     pub(super) fn learn(&mut self, server: &Replication) {
-        if !server.has_backlog || server.is_replica {
+        if !server.has_backlog {
             return;
         }
         // After a restart from a snapshot, a promoted replica is another heir of the former history.

@@ -318,8 +318,12 @@ fn master_that_restarts_from_its_snapshot_renews_at_once() {
 #[test]
 fn server_that_was_a_replica_in_between_is_left_before_its_votes_count() {
     let before = promoted("a", "s", "r");
+    // After a full synchronization, it has the id of its master and no former one. It may still accept writes.
+    let mut replica = with_replica(master("a", "t"));
+    replica.replication.is_replica = true;
     for (now, expected) in [
         (before.clone(), Output::Deliver),
+        (replica, Output::Leave(Departure::WasReplica)),
         // It has dropped its backlog.
         (master("a", "t"), Output::Deliver),
         (promoted("a", "t", "x"), Output::Leave(Departure::WasReplica)),
