@@ -139,6 +139,7 @@ impl Voter {
         if let Some(look) = &look {
             self.readiness.witness.receive(now, look);
         }
+        self.histories.forget_if_promoted(&server);
         let mut open = OpenConnection {
             run_id: server.run_id,
             replication: Replication::default(),

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::facts::Replication;
+use super::facts::{Replication, ServerFacts};
 use super::messages::Output;
 use crate::protocol::time::Instant;
 
@@ -43,6 +43,14 @@ const MAX_HISTORIES: usize = 8;
 pub(super) struct SharedHistories(VecDeque<Arc<str>>);
 
 impl SharedHistories {
+    /// Must be called after each connect. A promoted replica has replaced the masters of all earlier histories.
+    /// If one of those still runs, it must not look like a successor.
+    pub(super) fn forget_if_promoted(&mut self, server: &ServerFacts) {
+        if server.replication.former_id.is_some() && !server.has_never_replicated {
+            self.0.clear();
+        }
+    }
+
     pub(super) fn learn(&mut self, server: &Replication) {
         if !server.has_backlog {
             return;

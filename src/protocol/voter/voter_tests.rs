@@ -455,3 +455,16 @@ fn restarted_master_is_probed_for_the_heirs_of_its_former_history() {
         assert_eq!(stage.probed(now + 3_000, &promoted("c", "u", "r")), [Output::Leave(Departure::Replaced)]);
     }
 }
+
+/// After two failovers, one stale resolver leads a probe to the master in between.
+#[test]
+fn predecessor_is_no_successor() {
+    let mut stage = Stage::connected(with_replica(master("a", "r")));
+    let (second, third) = (promoted("b", "s", "r"), promoted("c", "t", "s"));
+    for (used, found, leaves) in [(&second, &third, true), (&third, &second, false), (&second, &third, true)]
+    {
+        stage.server = used.clone();
+        stage.connect(1_000);
+        assert_eq!(!stage.probed(4_000, found).is_empty(), leaves, "{used:?}");
+    }
+}
