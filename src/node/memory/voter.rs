@@ -1,8 +1,8 @@
 //! Drives the [voter](crate::protocol::voter) of one client on a node in memory.
 //!
 //! Its questions take no time, and a connected client checks the witness at the moment of each loss, and not
-//! behind each vote. So no answer that follows a loss can count, no answer is held, and an idle client needs no
-//! timer.
+//! behind each vote. So no answer that follows a loss can count, no answer is held, and an idle client needs
+//! no timer.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -49,7 +49,8 @@ impl NodeView<'_> {
         match output {
             Output::Ask(check) => {
                 if let Check::Look { replacement: Some(replacement), .. } = &check {
-                    // Without a loss, it is as old as the node, so that a test does not wait for its first lock.
+                    // Without a loss, it is as old as the node, so that a test does not wait for its first
+                    // lock.
                     self.replace(
                         replacement,
                         if self.past.has_lost_data { self.server.time } else { Instant::default() },

@@ -10,7 +10,8 @@ pub(super) enum Ending {
     Lost,
     /// The server did not reply.
     Silent(Silence),
-    /// Proxies such as Envoy answer `NOAUTH` when the token of a login expires, and leave the connection open.
+    /// Proxies such as Envoy answer `NOAUTH` when the token of a login expires, and leave the connection
+    /// open.
     LoggedOut,
     /// The voter has left its server.
     Left(Departure),

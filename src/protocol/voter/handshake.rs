@@ -1,5 +1,5 @@
-//! The questions before a connection carries commands, so that `connect` knows how long the node must wait. An
-//! old master with an intact witness gets none.
+//! The questions before a connection carries commands, so that `connect` knows how long the node must wait.
+//! An old master with an intact witness gets none.
 
 use super::facts::Promotion;
 use super::messages::{Check, CheckReply, Greeting, Output};
@@ -7,7 +7,7 @@ use super::settings::Topology;
 use super::witness::{Verdict, WitnessCheck};
 use crate::protocol::time::Instant;
 
-#[derive(Clone, Debug, Default, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct Handshake {
     /// With the replies so far.
     pub(super) greeting: Greeting,

@@ -12,7 +12,8 @@ pub enum Input {
     /// The server of a new connection can never vote. Its age does not count, because it may be the server of
     /// another node.
     Unfit(ServerFacts),
-    /// Commands are about to be written. They must wait while the voter [delays them](super::Voter::delays_commands).
+    /// Commands are about to be written. They must wait while the voter [delays
+    /// them](super::Voter::delays_commands).
     CommandsReady,
     /// Commands were written that [need the witness](crate::protocol::wire::Command::needs_witness).
     VotesSent,
@@ -51,7 +52,8 @@ pub struct Greeting {
 pub enum Output {
     /// Write this check at once, behind all commands so far.
     Ask(Check),
-    /// Ask for how long clients have known this master. The first one that asks stores the time on the server.
+    /// Ask for how long clients have known this master. The first one that asks stores the time on the
+    /// server.
     DateMaster,
     /// Ask on a new connection which server has the address now.
     Probe,
@@ -97,7 +99,8 @@ pub enum CheckReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
     OtherProcess,
-    /// The server is a replica, or was one in between, so another master may have granted locks that it lacks.
+    /// The server is a replica, or was one in between, so another master may have granted locks that it
+    /// lacks.
     WasReplica,
     /// A probe has found a successor.
     Replaced,

@@ -1,8 +1,9 @@
-//! Decides when a node can vote: **if it has provably lost no data for `max_ttl`.** All locks that it has lost
-//! have ended by then.
+//! Decides when a node can vote: **if it has provably lost no data for `max_ttl`.** All locks that it has
+//! lost have ended by then.
 //!
 //! A [`Voter`] has the shape of a claim: [inputs](Input) and the time go in, and [outputs](Output) come out.
-//! The task of a Redis node, the nodes in memory and the simulator all drive it, and decide nothing themselves.
+//! The task of a Redis node, the nodes in memory and the simulator all drive it, and decide nothing
+//! themselves.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -178,7 +179,8 @@ impl Voter {
             && rests_on_intact_data(command, answer)
     }
 
-    /// Attempts to connect can run side by side, each with a copy of the voter. Keeps what a failed one has learned.
+    /// Attempts to connect can run side by side, each with a copy of the voter. Keeps what a failed one has
+    /// learned.
     pub fn learn_from_failed(&mut self, copy: Voter) {
         self.first_met = copy.first_met.or(self.first_met.take());
     }
@@ -195,7 +197,8 @@ impl OpenConnection {
         if self.run_id.is_some() && look.server.run_id != self.run_id {
             return Some(Departure::OtherProcess);
         }
-        // Redis keeps connections open through `REPLICAOF`. If a healthy master takes a new id, it has no former one.
+        // Redis keeps connections open through `REPLICAOF`. If a healthy master takes a new id, it has no
+        // former one.
         let is_same =
             replication.id == self.replication.id && replication.former_id == self.replication.former_id;
         (replication.is_replica || replication.former_id.is_some() && !is_same)

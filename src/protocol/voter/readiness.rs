@@ -144,8 +144,9 @@ impl Readiness {
         Readiness { witness: self.witness.refused_at(now), ..self.clone() }
     }
 
-    /// Returns until when `connect` waits for this node. If it waits for plain locks anyway, it also waits for
-    /// fenced ones if that takes little longer, so that its first try of an election on a new server works.
+    /// Returns until when `connect` waits for this node. If it waits for plain locks anyway, it also waits
+    /// for fenced ones if that takes little longer, so that its first try of an election on a new server
+    /// works.
     fn wait_of_connect(&self, now: Instant) -> Wait {
         let (plain, fenced) = (self.for_use(Use::Plain), self.for_use(Use::Fenced).from);
         // The marker is a little younger than the witness, and has more drift allowance.

@@ -1,5 +1,5 @@
-//! Judges the process of a node after each connect. The [witness](super::witness) shows the losses of a running
-//! one. Fenced locks have a [marker](crate::protocol::fencing::marker) instead of this table:
+//! Judges the process of a node after each connect. The [witness](super::witness) shows the losses of a
+//! running one. Fenced locks have a [marker](crate::protocol::fencing::marker) instead of this table:
 //!
 //! | server after a connect | can vote for new locks |
 //! |---|---|
@@ -15,8 +15,9 @@
 //! If the operator guarantees that a node keeps all data, a restart costs no wait if `INFO` shows that the
 //! node has started with its data, and has dropped no part of its log.
 //!
-//! A node that cannot vote for new locks can still [renew](crate::protocol::claim::held) a lock that it has voted for.
-//! So a holder keeps its lock if a healthy server gets its first replica, which changes the `master_replid`.
+//! A node that cannot vote for new locks can still [renew](crate::protocol::claim::held) a lock that it has
+//! voted for. So a holder keeps its lock if a healthy server gets its first replica, which changes the
+//! `master_replid`.
 
 use std::time::Duration;
 

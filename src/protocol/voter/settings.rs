@@ -16,8 +16,8 @@ pub enum RestartProtection {
     /// [losses that stay undetected](crate::guide::servers#flushes-and-evictions).
     #[default]
     Strict,
-    /// For test servers only: a node votes for plain locks at once, and a new or flushed namespace needs no wait
-    /// for fenced ones. **A restart, a flush or an eviction can then give two holders.**
+    /// For test servers only: a node votes for plain locks at once, and a new or flushed namespace needs no
+    /// wait for fenced ones. **A restart, a flush or an eviction can then give two holders.**
     Off,
 }
 

@@ -37,14 +37,14 @@ pub const LEFT_WITHIN: Duration = FRESH_FOR.saturating_add(MAX_PATIENCE);
 const MAX_HISTORIES: usize = 8;
 
 /// The last histories of a node that a replica may have copied. A server takes a new id when it drops its
-/// backlog or restarts, but its successor knows only the old one. Kept across reconnects, because a server that
-/// restarts from its append-only file reports no former id.
+/// backlog or restarts, but its successor knows only the old one. Kept across reconnects, because a server
+/// that restarts from its append-only file reports no former id.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct SharedHistories(VecDeque<Arc<str>>);
 
 impl SharedHistories {
-    /// Must be called after each connect. A promoted replica has replaced the masters of all earlier histories.
-    /// If one of those still runs, it must not look like a successor.
+    /// Must be called after each connect. A promoted replica has replaced the masters of all earlier
+    /// histories. If one of those still runs, it must not look like a successor.
     pub(super) fn forget_if_promoted(&mut self, server: &ServerFacts) {
         if server.replication.former_id.is_some() && !server.has_never_replicated {
             self.0.clear();
@@ -136,7 +136,8 @@ impl Probes {
         }
     }
 
-    /// A probe from before a pause of the process may have an old reply, so only the last one lets commands pass.
+    /// A probe from before a pause of the process may have an old reply, so only the last one lets commands
+    /// pass.
     pub(super) fn finish(&mut self, began_at: Instant) {
         self.patience_ends_at.take_if(|_| began_at == self.probed_at);
     }

@@ -157,7 +157,7 @@ fn dated(age: u64) -> Option<Promotion> {
     Some(Promotion { age: Duration::from_millis(age), epoch: 7 })
 }
 
-// ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────
+// ── checks ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 #[test]
 fn old_master_with_a_witness_gets_no_further_question() {
@@ -287,7 +287,7 @@ fn successor_of_an_unfit_server_waits_in_full() {
     assert_eq!(stage.from(Use::Plain), at(50_000 + WAIT));
 }
 
-// ── promoted masters ────────────────────────────────────────────────────────────────────────────────────────
+// ── promoted masters ───────────────────────────────────────────────────────────────────────────────────────
 
 /// Later clients count from the time that the first one has stored.
 /// Guarantee: Failover behind one address
@@ -318,7 +318,8 @@ fn master_that_restarts_from_its_snapshot_renews_at_once() {
 #[test]
 fn server_that_was_a_replica_in_between_is_left_before_its_votes_count() {
     let before = promoted("a", "s", "r");
-    // After a full synchronization, it has the id of its master and no former one. It may still accept writes.
+    // After a full synchronization, it has the id of its master and no former one. It may still accept
+    // writes.
     let mut replica = with_replica(master("a", "t"));
     replica.replication.is_replica = true;
     for (now, expected) in [
@@ -369,7 +370,7 @@ fn master_of_a_cluster_without_a_run_id_may_be_promoted_at_each_connect() {
     assert_eq!([stage.from(Use::Renew), stage.from(Use::Plain)], [at(2_100), at(2_100 + WAIT)]);
 }
 
-// ── probes ──────────────────────────────────────────────────────────────────────────────────────────────────
+// ── probes ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 /// No probe is answered, so each starts beside the earlier ones.
 /// Guarantee: Failover behind one address

@@ -13,8 +13,8 @@
 //!
 //! A server's statistics can prove that it has lost nothing since its start: see [`Look::lossless_uptime`]. A
 //! new witness then costs plain locks no wait. The statistics do not show which keys `DEL` has removed. So
-//! a search for keys counts as a loss, and the shortcut never applies to fenced locks, or in a client that has
-//! seen another witness.
+//! a search for keys counts as a loss, and the shortcut never applies to fenced locks, or in a client that
+//! has seen another witness.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,8 +11,8 @@ use crate::node::redis::transport::login::info_on_new_connection;
 use crate::protocol::time::Instant;
 use crate::protocol::voter::messages::Input;
 
-/// The probes for one connection. A slow one continues until its timeout, beside later ones: the successor may
-/// be slow, or the address may have moved again.
+/// The probes for one connection. A slow one continues until its timeout, beside later ones: the successor
+/// may be slow, or the address may have moved again.
 #[derive(Default)]
 pub(crate) struct RunningProbes(FuturesUnordered<BoxFuture<'static, Input>>);
 
