@@ -58,7 +58,7 @@ async fn time_limit_does_not_count_the_wait_for_a_flushed_server() {
     let mut commands = ["free", "held"].map(|name| {
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
         command.env("REDLOCK_NODES", server.address()).env("REDLOCK_TTL", "6s").env("REDLOCK_MAX_TTL", "6s");
-        command.args(["run", name, "--wait", "3s", "--", "true"]).kill_on_drop(true);
+        command.args(["run", name, "--wait", "4s", "--", "true"]).kill_on_drop(true);
         command
     });
     let started = Instant::now();
@@ -79,7 +79,7 @@ async fn time_limit_counts_an_outage_during_the_wait_for_a_new_server() {
     let command = command.args(["run", "a", "-v", "--wait", "2s", "--", "true"]).kill_on_drop(true).spawn();
     let mut command = command.expect("started");
     let mut messages = BufReader::new(command.stderr.take().expect("a pipe")).lines();
-    assert!(next_message(&mut messages).await.contains("too few servers can vote yet"));
+    assert!(next_message(&mut messages).await.contains("too few servers can vote"));
     server.kill();
     let status = soon(Duration::from_secs(10), command.wait()).await.expect("started");
     assert_eq!(status.code(), Some(125));

@@ -18,7 +18,7 @@ use redlock_quorum::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::common::{HOUR, all_vote, awaiting_all, connected, end_of_wait, secs};
+use crate::common::{HOUR, all_vote, awaiting_all, connected, secs};
 
 const WITNESS: &str = "redlock#witness";
 const EVICTING: [&str; 4] = ["--maxmemory", "8mb", "--maxmemory-policy", "volatile-ttl"];
@@ -457,8 +457,10 @@ async fn restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
         for _ in 0..1_000 {
             match rival.mutex("job").try_acquire().await {
                 Ok(_) => return assert!(Instant::now() >= valid_until, "two holders"),
-                Err(error) if error.is_held() => {}
-                Err(_) => return assert!(end_of_wait(rival.mutex("job")).await >= valid_until),
+                Err(AcquireError::NotReady { ready_in, .. }) => {
+                    return assert!(Instant::now() + ready_in >= valid_until);
+                }
+                Err(_) => {}
             }
         }
     };
