@@ -99,7 +99,7 @@ pub enum CheckReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
     OtherProcess,
-    /// The server is a replica, or was one in between, so another master may have granted locks that it
+    /// The server has been a replica since the connect, so another master may have granted locks that it
     /// lacks.
     WasReplica,
     /// A probe has found a successor.

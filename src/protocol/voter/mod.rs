@@ -63,7 +63,7 @@ enum Connection {
 #[derive(Clone, Debug, Hash)]
 struct OpenConnection {
     run_id: Option<Arc<str>>,
-    /// As of the last look.
+    /// As of the last look that has shown a master.
     replication: Replication,
     checks: Checks,
     probes: Probes,
@@ -201,8 +201,7 @@ impl OpenConnection {
         // former one.
         let is_same =
             replication.id == self.replication.id && replication.former_id == self.replication.former_id;
-        (replication.is_replica || replication.former_id.is_some() && !is_same)
-            .then_some(Departure::WasReplica)
+        (replication.former_id.is_some() && !is_same).then_some(Departure::WasReplica)
     }
 
     /// A look can show that the master has got its first replica.
@@ -212,6 +211,10 @@ impl OpenConnection {
         histories: &mut SharedHistories,
         settings: &VoterSettings,
     ) {
+        // A replica has the id of its master, which must still look like a successor.
+        if replication.is_replica {
+            return;
+        }
         self.replication.clone_from(replication);
         // Otherwise, Sentinels or the members of a cluster name the master.
         if settings.topology == Topology::FixedAddress {

@@ -318,13 +318,8 @@ fn master_that_restarts_from_its_snapshot_renews_at_once() {
 #[test]
 fn server_that_was_a_replica_in_between_is_left_before_its_votes_count() {
     let before = promoted("a", "s", "r");
-    // After a full synchronization, it has the id of its master and no former one. It may still accept
-    // writes.
-    let mut replica = with_replica(master("a", "t"));
-    replica.replication.is_replica = true;
     for (now, expected) in [
         (before.clone(), Output::Deliver),
-        (replica, Output::Leave(Departure::WasReplica)),
         // It has dropped its backlog.
         (master("a", "t"), Output::Deliver),
         (promoted("a", "t", "x"), Output::Leave(Departure::WasReplica)),
@@ -468,4 +463,15 @@ fn predecessor_is_no_successor() {
         stage.connect(1_000);
         assert_eq!(!stage.probed(4_000, found).is_empty(), leaves, "{used:?}");
     }
+}
+
+/// After a full synchronization, it has the id of its successor, and no former one. It may still accept writes.
+/// Guarantee: Failover behind one address
+#[test]
+fn demoted_master_is_left_for_its_successor() {
+    let mut stage = Stage::connected(with_replica(master("a", "r")));
+    stage.server = with_replica(master("a", "s"));
+    stage.server.replication.is_replica = true;
+    stage.play(1_000, Input::VotesSent);
+    assert_eq!(stage.probed(3_000, &promoted("b", "s", "r")), [Output::Leave(Departure::Replaced)]);
 }
