@@ -42,6 +42,7 @@ pub(crate) async fn measure(servers: &Servers) {
         let guard = ours.mutex("job").acquire().await.expect("free");
         let handle = guard.handle();
         let knowing = in_background(async move { handle.lost().await }).await;
+        to_all(servers, "HDEL redlock#held =redlock:job");
         let deleted = Instant::now();
         to_all(servers, "DEL redlock:job");
         knowing.await.expect("no panic") - deleted

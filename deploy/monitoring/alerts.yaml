@@ -11,8 +11,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot acquire locks"
           description: >-
-            Too few Redis servers can vote. Start the servers that are down, and check the network. A server that keeps evicting keys
-            cannot vote either. `redlock status` shows the reason for each server.
+            Too few Redis servers can vote. Start the servers that are down, and check the network. A server that keeps evicting the
+            ledger cannot vote either. `redlock status` shows the reason for each server.
 
       # Servers can refuse locks although they are connected, for example because their memory is full.
       - alert: RedlockCallsFail
@@ -22,7 +22,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} gets no locks: {{ $labels.outcome }}"
           description: >-
-            Too few Redis servers answer, or too many refuse locks or evict keys. `redlock status` shows the reason for each server, and what to do.
+            Too few Redis servers answer, or too many refuse locks or have evicted the ledger. `redlock status` shows the reason for each server, and what to do.
 
       - alert: RedlockNodeCannotVote
         expr: min by (job, node) (redlock_node_can_vote) == 0

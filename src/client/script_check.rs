@@ -1,7 +1,7 @@
 //! Finds out whether the nodes run the scripts that inspect, extend and release a lock.
 //!
-//! A plain lock is acquired without a script. So a Redis user who may not load scripts would notice a missing
-//! one only after the work has begun. Such a user may not call `SCRIPT EXISTS` either, so the check calls
+//! A Redis user who may not load scripts would notice that one of these is missing only after the work has
+//! begun. Such a user may not call `SCRIPT EXISTS` either, so the check calls
 //! each script in a way that changes nothing.
 
 use std::time::Duration;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::protocol::ledger::Doubt;
 use crate::protocol::voter::facts::ServerFacts;
 use crate::protocol::voter::wait::WaitCause;
 use crate::protocol::wire::{Refusal, Unknown};
@@ -26,7 +27,7 @@ pub(crate) enum Facts {
         is_in_replicated_cluster: bool,
         /// Why the server refuses a command that each lock needs. `None` if it accepts all of them.
         refusal: Option<Refusal>,
-        witness: WitnessFacts,
+        ledger: Box<LedgerFacts>,
         /// What the server reports about itself, or why it reports nothing.
         info: Result<Box<ServerInfo>, Unknown>,
     },
@@ -39,10 +40,19 @@ impl Facts {
     }
 }
 
-/// What the [witness](crate::protocol::voter::witness) of a node means for plain locks.
-#[derive(Clone, Debug)]
+/// The state of the [ledger](crate::protocol::ledger) of a namespace on one node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LedgerFacts {
+    pub witness: WitnessFacts,
+    /// Set if it is not clean, or would not be.
+    pub unclean: Option<Doubt>,
+}
+
+/// What that ledger and the [witness](crate::protocol::voter::witness) mean for plain locks.
+#[derive(Clone, Debug, Default)]
 pub(crate) enum WitnessFacts {
     /// It delays no lock, or its state is unknown.
+    #[default]
     Ready,
     Young {
         ready_in: Duration,
@@ -110,6 +120,8 @@ pub(crate) struct Peer {
     pub cannot_notify_because: Option<&'static str>,
     /// The handshake has shown no restriction of `EVAL` or `EVALSHA`.
     pub accepts_script_text: bool,
+    /// Why the server refuses the ledger of a client that takes locks.
+    pub ledger_refusal: Option<Refusal>,
 }
 
 /// What a server reports about itself, as `redis/info.rs` has parsed it. Missing fields are `None`.
@@ -132,8 +144,8 @@ pub(crate) struct ServerInfo {
     pub eviction_policy: Option<String>,
     /// Some services have a limit, but do not report it.
     pub has_memory_limit: Option<bool>,
-    /// `false` only if the settings exclude eviction.
-    pub can_evict: bool,
+    /// `false` also if the server does not report its policy.
+    pub policy_spares_ledgers: bool,
     /// The number of connected replicas.
     pub replicas: Option<u64>,
     /// `min-replicas-to-write` is set, so the server refuses locks without a replica.
@@ -162,8 +174,9 @@ impl ServerInfo {
         self.role.as_deref().filter(|role| *role != "master")
     }
 
-    /// Returns the policy by which the server may evict keys. `None` if it never does, or reports none.
-    pub(crate) fn evicts_by(&self) -> Option<&str> {
-        self.eviction_policy.as_deref().filter(|_| self.can_evict)
+    /// Returns the policy by which the server may evict a ledger. `None` if it never does, or reports none.
+    pub(crate) fn evicts_ledgers_by(&self) -> Option<&str> {
+        let can_evict = !self.policy_spares_ledgers && self.has_memory_limit != Some(false);
+        self.eviction_policy.as_deref().filter(|_| can_evict)
     }
 }

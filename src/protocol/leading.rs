@@ -128,7 +128,7 @@ mod tests {
                 }
             };
             let votes_from = if waits { Instant::NEVER } else { start };
-            round.receive(node, NodeAnswer::new(answer, start, votes_from), start);
+            round.receive(node, NodeAnswer::from(answer).counting_from(start, votes_from), start);
         }
         match Reading::of(&round, quorum) {
             Reading::Open => "open".to_owned(),

@@ -104,7 +104,7 @@ mod tests {
             let answer = match word.split_at(1) {
                 ("?", _) => continue,
                 ("-", _) => Answer::Seen(None).into(),
-                ("r", _) => NodeAnswer::new(Answer::Seen(None), asked_at, Instant::NEVER),
+                ("r", _) => NodeAnswer::from(Answer::Seen(None)).counting_from(asked_at, Instant::NEVER),
                 (value, left) => {
                     let expires_in = left.parse().ok().map(Duration::from_millis);
                     let value = Value::from_wire(value.as_bytes());

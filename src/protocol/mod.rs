@@ -6,7 +6,7 @@
 //!
 //! 1. [`quorum`]: when a majority has decided.
 //! 2. [`time`]: how long a majority excludes all other clients.
-//! 3. [`wire`] and [`store`]: the commands to a node, and their effect.
+//! 3. [`wire`] and [`store`]: the commands to a node, and their effect. [`ledger`]: why an eviction has none.
 //! 4. [`voter`]: when a node can vote. [`session`]: which releases it must get again.
 //! 5. [`event`]: what goes into a claim, and what comes out.
 //! 6. [`claim`]: the life of one lock. Each of its steps is a [`round`].
@@ -50,6 +50,7 @@ pub mod claim;
 pub mod event;
 pub mod fencing;
 pub mod leading;
+pub mod ledger;
 pub mod liveness;
 pub mod once;
 pub mod quorum;

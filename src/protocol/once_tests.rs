@@ -41,16 +41,23 @@ fn round(answers: &[Answer]) -> Round {
 fn new_job(lifetime: Lifetime) -> JobRun {
     let names = ["n1".into(), "n2".into(), "n3".into()].into();
     let config = LockOptions::default().check(&names).expect("the default settings");
-    let key = Key::of_lock("", b"record");
-    let record = RecordKey {
-        key,
+    JobRun::new(at(0), record_key(lifetime), false, config.ttl, &config)
+}
+
+/// For a named slot, and a call at 1 000 s after 1970.
+fn record_key(lifetime: Lifetime) -> RecordKey {
+    RecordKey {
+        key: Key::of_lock("", b"record"),
         lifetime,
-        span: Duration::from_secs(60),
-        called_at: Instant::default(),
+        window: RecordWindow { called_at: at(0), length: LIFE.as_duration() },
+        period: None,
         holder: "me".into(),
-        clock_origin: Duration::ZERO,
-    };
-    JobRun::new(at(0), record, false, config.ttl, &config)
+        clock_origin: Duration::from_secs(1_000),
+    }
+}
+
+fn doubtful(until: u64) -> Answer {
+    Answer::MayBeEvicted { until: at(until) }
 }
 
 fn after(mut job: JobRun, answers: &[Answer]) -> JobRun {
@@ -100,8 +107,58 @@ fn job_starts_only_with_the_lock_and_a_majority_without_record() {
 fn restarted_node_can_show_a_record_but_not_its_absence() {
     for (others, restarted) in [([NO_RECORD, DOWN], NO_RECORD), ([NO_RECORD, NO_RECORD], record(600))] {
         let mut round = round(&others);
-        round.receive(2, NodeAnswer::new(restarted, at(0), at(10)), at(0));
+        round.receive(2, NodeAnswer::from(restarted).counting_from(at(0), at(10)), at(0));
         assert!(!new_job(AFTER_WRITING).can_start(&round), "{round:?}");
+    }
+}
+
+#[test]
+fn window_is_covered_by_a_ledger_that_began_before_it() {
+    let window = RecordWindow { called_at: at(100), length: Duration::from_secs(60) };
+    // The window begins at 40 s, however long the call has waited.
+    for (now, age, covered_from) in
+        [(100, 0, Some(160)), (100, 59, Some(101)), (100, 60, None), (130, 89, Some(130)), (130, 90, None)]
+    {
+        let found = window.is_covered_from(at(now), Duration::from_secs(age));
+        assert_eq!(found, covered_from.map(at), "{age} s old at {now} s");
+    }
+}
+
+/// Guarantee: One run of a job
+#[test]
+fn run_is_unknown_only_if_doubtful_answers_would_complete_a_quorum() {
+    for (answers, until, can_start) in [
+        ([doubtful(30), doubtful(10), doubtful(20)], Some(1_020), false),
+        ([NO_RECORD, doubtful(30), doubtful(10)], Some(1_010), false),
+        ([NO_RECORD, doubtful(30), DOWN], Some(1_030), false),
+        ([NO_RECORD, NO_RECORD, doubtful(30)], None, true),
+        // An outage stays an outage, and one record skips the job.
+        ([doubtful(30), DOWN, DOWN], None, false),
+        ([doubtful(30), doubtful(10), record(5)], None, false),
+    ] {
+        let (job, round) = (new_job(AFTER_WRITING), round(&answers));
+        assert_eq!(job.record.unknown_until(&round, 2), until.map(Duration::from_secs), "{answers:?}");
+        assert_eq!(job.can_start(&round), can_start, "{answers:?}");
+    }
+}
+
+#[test]
+fn doubtful_answer_of_a_restarted_node_completes_no_quorum() {
+    let mut round = round(&[NO_RECORD, DOWN]);
+    round.receive(2, NodeAnswer::from(doubtful(30)).counting_from(at(0), at(10)), at(0));
+    assert_eq!(record_key(AFTER_WRITING).unknown_until(&round, 2), None);
+}
+
+#[test]
+fn unknown_run_of_a_period_names_the_first_slot_that_the_ledger_covers() {
+    // The slot was scheduled at 990 s.
+    let window = RecordWindow { called_at: at(0), length: RECORD_LEAD + Duration::from_secs(10) };
+    for (period, age, first_slot) in [(100, 0, 1_090), (100, 69, 1_090), (20, 0, 1_070), (20, 10, 1_050)] {
+        let key =
+            RecordKey { window, period: Some(Duration::from_secs(period)), ..record_key(AFTER_WRITING) };
+        let until = window.is_covered_from(at(0), Duration::from_secs(age)).expect("a young ledger");
+        let found = key.unknown_until(&round(&[NO_RECORD, Answer::MayBeEvicted { until }]), 2);
+        assert_eq!(found, Some(Duration::from_secs(first_slot)), "every {period} s, {age} s old");
     }
 }
 

@@ -13,11 +13,13 @@
 //! 1. If the lock key has another value than [`READERS`], the reader changes nothing.
 //! 2. A *new* reader is also denied while a writer has the gate, or the lock has a wait list, unless it is
 //!    [admitted](super::wire::Usage::Admitted).
-//! 3. If the lock key is missing, all former readers are forgotten: a writer may have held the lock since
-//!    then.
+//! 3. If the lock key and its [shadow](super::ledger) are missing, all former readers are forgotten: a writer
+//!    may have held the lock since then.
 //! 4. The end of a reader never moves back.
 //! 5. The release of the last reader deletes the lock key, and notifies a waiter. That one stays in the wait
 //!    list, so a reader in a tight loop does not overtake it.
+//! 6. If the readers were evicted, a [stand-in](STAND_IN) holds the lock until the end of its shadow. Meanwhile,
+//!    the renewal or release of any reader counts as found. A writer waits for up to a `ttl`.
 //!
 //! # Why do a reader and a writer never hold the lock together?
 //!
@@ -33,6 +35,9 @@ use super::wire::Value;
 /// The value of a lock key that readers hold. All versions show it as the holder `readers`. No attempt has
 /// this `LeaseId`.
 pub const READERS: &[u8] = b"00000000000000000000000000000000:readers";
+
+/// The reader that stands for all evicted ones.
+pub const STAND_IN: &[u8] = b"evicted";
 
 /// The holder in `READERS`.
 pub const READERS_AS_HOLDER: &str = "readers";
@@ -53,8 +58,9 @@ impl Readers {
         self.0.retain(|_, end| now < *end);
     }
 
-    pub fn contains(&self, reader: &Value) -> bool {
-        self.0.contains_key(reader)
+    /// Returns whether the reader or the stand-in is here.
+    pub fn may_contain(&self, reader: &Value) -> bool {
+        self.0.contains_key(reader) || self.0.contains_key(&Value::from_wire(STAND_IN))
     }
 
     /// Adds a reader, or moves its end forward.
@@ -63,8 +69,8 @@ impl Readers {
         *end = until.max(*end);
     }
 
-    pub fn remove(&mut self, reader: &Value) -> bool {
-        self.0.remove(reader).is_some()
+    pub fn remove(&mut self, reader: &Value) {
+        self.0.remove(reader);
     }
 
     pub fn latest_end(&self) -> Option<Instant> {

@@ -49,11 +49,11 @@ impl Report {
         refused > 0 && self.unknown() - refused <= self.quorum.tolerated_failures()
     }
 
-    /// Adds to each node that cannot vote yet why this is so.
-    pub(crate) fn explain_waits(&mut self, why: impl Fn(NodeIndex) -> Option<Arc<str>>) {
+    /// Adds to each node that cannot vote yet why this is so. `why` also gets the end of the wait.
+    pub(crate) fn explain_waits(&mut self, why: impl Fn(NodeIndex, Instant) -> Arc<str>) {
         for index in 0..self.nodes.len() {
-            if self.nodes[index].waits() {
-                Arc::make_mut(&mut self.nodes)[index].waits_because = why(index);
+            if let NodeReply::Answer(NodeAnswer { votes_from: Some(from), .. }) = self.nodes[index].said {
+                Arc::make_mut(&mut self.nodes)[index].waits_because = Some(why(index, from));
             }
         }
     }
@@ -425,7 +425,7 @@ mod tests {
         let report = report(&[
             Answer::Granted.into(),
             unknown(Unknown::Refused(Refusal::Loading)),
-            NodeAnswer::new(Answer::Granted, START, START + Duration::from_millis(502)),
+            NodeAnswer::from(Answer::Granted).counting_from(START, START + Duration::from_millis(502)),
         ]);
         assert_eq!(
             report.to_string(),
@@ -444,7 +444,8 @@ mod tests {
     #[test]
     fn node_that_refuses_or_waits_has_answered() {
         let refused = || unknown(Unknown::Refused(Refusal::NoPermission(None)));
-        let waits = || NodeAnswer::new(Answer::Seen(None), START, START + Duration::from_secs(1));
+        let waits =
+            || NodeAnswer::from(Answer::Seen(None)).counting_from(START, START + Duration::from_secs(1));
         for (answers, why) in [
             ([refused(), refused()], "too many nodes refused the command"),
             ([Answer::Seen(None).into(), waits()], "too few nodes can vote yet"),

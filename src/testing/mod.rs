@@ -31,6 +31,7 @@ use crate::api::redlock::Redlock;
 use crate::node::memory::{ClientNumber, Host, MemoryGroup, MemoryNode};
 pub use crate::node::memory::{Partition, Skew};
 use crate::protocol::settings::DEFAULT_NAMESPACE;
+use crate::protocol::text::quoted;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Key, Signature, Value};
 use crate::system::entropy::Entropy;
@@ -69,7 +70,8 @@ use crate::system::sync::lock;
 /// | another client holds the lock | [`hold`](Self::hold) |
 /// | an operator deletes the lock, so another client can get it, too | [`lose`](Self::lose), [`lose_on`](Self::lose_on) |
 /// | a node is down, hangs, or its replies are lost | [`stop`](Self::stop), [`stall`](Self::stall) or [`drop_replies`](Self::drop_replies), then [`start`](Self::start) |
-/// | a node loses data | [`restart_empty`](Self::restart_empty), [`flush`](Self::flush), [`evict`](Self::evict) |
+/// | a node loses data | [`restart_empty`](Self::restart_empty), [`flush`](Self::flush), [`evict_ledger`](Self::evict_ledger) |
+/// | a full node evicts a key, which does no harm | [`evict`](Self::evict) |
 /// | a slow network | [`delay`](Self::delay) |
 /// | a partition between one client and some nodes | [`partition`](Self::partition), then [`reconnect`](Self::reconnect) |
 /// | random faults of a minority of the nodes | [`disturb`](Self::disturb) |
@@ -110,7 +112,7 @@ impl MemoryNodes {
     /// down or has lost data: acquire one before the fault, or call [`bootstrap`](Redlock::bootstrap). The
     /// differences from [`new`](MemoryNodes::new):
     ///
-    /// * A node that was stopped, restarted or flushed, or has evicted a key, may have lost a lock. So it
+    /// * A node that was stopped, restarted or flushed, or has evicted a ledger, may have lost a lock. So it
     ///   cannot vote for new locks until [`max_ttl`](RedlockBuilder::max_ttl) has passed, unless
     ///   [restart protection](crate::RestartProtection) is off. If too few nodes can vote, clients wait or get
     ///   [`NotReady`](crate::AcquireError::NotReady).
@@ -170,8 +172,8 @@ impl MemoryNodes {
     }
 
     /// Returns a handle to the same nodes, with another namespace for [`hold`](MemoryNodes::hold),
-    /// [`lose`](MemoryNodes::lose), [`lose_on`](MemoryNodes::lose_on), [`evict`](MemoryNodes::evict) and new
-    /// clients.
+    /// [`lose`](MemoryNodes::lose), [`lose_on`](MemoryNodes::lose_on), [`evict`](MemoryNodes::evict),
+    /// [`evict_ledger`](MemoryNodes::evict_ledger) and new clients.
     #[must_use = "this returns a new handle, and leaves this one as it is"]
     pub fn namespace(&self, namespace: impl AsRef<str>) -> MemoryNodes {
         MemoryNodes { group: self.group.clone(), namespace: namespace.as_ref().into() }
@@ -370,8 +372,8 @@ impl MemoryNodes {
         self.record(format_args!("another client locks {key:?} for {ttl:?}"));
     }
 
-    /// Deletes the lock of `resource` on all nodes, like an operator who calls `DEL`. The resource of a
-    /// permit is `semaphore:NAME:NUMBER`, and that of a job is `once:NAME:SLOT`.
+    /// Deletes the lock of `resource` on all nodes, like [`force_release`](crate::Mutex::force_release).
+    /// The resource of a permit is `semaphore:NAME:NUMBER`, and that of a job is `once:NAME:SLOT`.
     pub fn lose(&self, resource: impl AsRef<[u8]>) {
         let key = self.key(resource.as_ref());
         for node in self.group.nodes.iter() {
@@ -380,8 +382,8 @@ impl MemoryNodes {
         self.record(format_args!("{key:?} is deleted"));
     }
 
-    /// Like [`lose`](MemoryNodes::lose), but on one node. The node can still vote, because clients cannot
-    /// detect a `DEL`.
+    /// Like [`lose`](MemoryNodes::lose), but on one node. The node can still vote, because it has lost
+    /// nothing else.
     #[track_caller]
     pub fn lose_on(&self, node: usize, resource: impl AsRef<[u8]>) {
         let key = self.key(resource.as_ref());
@@ -389,18 +391,24 @@ impl MemoryNodes {
         self.record(format_args!("{key:?} is deleted on node {node}"));
     }
 
-    /// Deletes the lock of `resource` on one node, like a server that is out of memory. This counts as an
-    /// eviction even if the lock does not exist.
-    ///
-    /// A node [like production](MemoryNodes::like_production) then cannot vote for new locks for `max_ttl`,
-    /// and cannot tell for a period that a job has not run, unless the client has
-    /// [`allow_eviction`](RedlockBuilder::allow_eviction).
+    /// Evicts the key of `resource` on one node, like a full server with a policy `volatile-*`. Its holder keeps
+    /// the lock, because the [ledger](crate::guide::servers#flushes-and-evictions) has its shadow.
     #[track_caller]
     pub fn evict(&self, node: usize, resource: impl AsRef<[u8]>) {
         self.evict_key(node, &self.key(resource.as_ref()));
     }
 
-    /// The keys of locks and jobs on a node, sorted.
+    /// Evicts the ledger of the namespace on one node, like a full server with a policy `allkeys-*`. The node
+    /// loses each lock and record whose key is [evicted](MemoryNodes::evict), too.
+    ///
+    /// A node [like production](MemoryNodes::like_production) then cannot vote for new locks for `max_ttl`, and
+    /// cannot tell that a job has not run, until the next period or [`bootstrap`](Redlock::bootstrap).
+    #[track_caller]
+    pub fn evict_ledger(&self, node: usize) {
+        self.evict_ledger_of(node, &self.key(b"-"));
+    }
+
+    /// The keys of locks and jobs on a node, sorted. An evicted key counts while it has its shadow.
     #[track_caller]
     pub fn keys(&self, node: usize) -> Vec<String> {
         let keys = self.node(node).keys();
@@ -468,6 +476,12 @@ impl MemoryNodes {
     fn evict_key(&self, node: usize, key: &Key) {
         self.node(node).evict(key);
         self.record(format_args!("node {node} evicts {key:?}"));
+    }
+
+    #[track_caller]
+    fn evict_ledger_of(&self, node: usize, key: &Key) {
+        self.node(node).evict_ledger(key.namespace());
+        self.record(format_args!("node {node} evicts the ledger {}", quoted(&key.ledger().concat())));
     }
 
     fn record(&self, what: fmt::Arguments<'_>) {

@@ -9,7 +9,7 @@ use harness::PROMPT;
 
 use crate::Result;
 
-/// The reads of the witness are `GET`, `PTTL` and `INFO`.
+/// The reads of the witness are `HMGET`, `TIME` and `INFO`.
 const LOCK_COMMANDS: [&str; 3] = ["\"SET\"", "\"EVALSHA\"", "\"EVAL\""];
 
 /// Reads nothing until it is stopped, to leave the CPU to the turn. The server buffers the lines.

@@ -260,7 +260,10 @@ impl System {
         self.on_all_nodes(&format!("ACL SETUSER r{replica} on"));
     }
 
+    /// Like `force_release`: without its shadow in the ledger, the key would only look evicted.
     fn delete_lock(&self) {
+        let namespace = LOCK_KEY.split_once(':').map_or("", |(namespace, _)| namespace);
+        self.on_all_nodes(&format!("HDEL {namespace}#held ={LOCK_KEY}"));
         let command = format!("DEL {LOCK_KEY}");
         self.note(&command);
         let deleted = NODES.iter().map(|node| self.query::<usize>(node, &command).expect("a running node"));

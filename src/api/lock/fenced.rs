@@ -19,7 +19,7 @@ use crate::protocol::fencing::token::FencingToken;
 ///
 /// Acquiring normally takes one round trip, and sometimes two. The rules are stricter than for a plain mutex:
 ///
-/// * After a restart, a flush, an eviction or a failover, a node cannot vote for new locks until at least
+/// * After a restart, a flush, the eviction of a ledger or a failover, a node cannot vote for new locks until at least
 ///   [`max_ttl`](crate::RedlockBuilder::max_ttl) after a client of fenced locks or elections has noticed it,
 ///   or until you call [`bootstrap`](crate::Redlock::bootstrap).
 /// * The first fenced lock in a namespace waits for `max_ttl`, too.
@@ -27,7 +27,7 @@ use crate::protocol::fencing::token::FencingToken;
 ///   The nodes refuse other clients with [`AcquireError::Refused`], but
 ///   [not in every case](crate::guide::guarantees#wrong-clocks-and-wrong-lists-of-servers). A single server
 ///   may have several direct addresses.
-/// * The Redis user needs the ACL permissions for `INFO`, `TIME`, `HMGET`, `HSET` and `HDEL`.
+/// * The Redis user needs the ACL permissions for `INFO` and `TIME`.
 ///
 /// The nodes do not detect `DEL`, a clock that steps forward during their wait, a proxy that
 /// hides a switch to a replica, or a snapshot that is restored into a running server. Each of these

@@ -142,7 +142,7 @@ impl Inspection {
 
 /// Includes why nodes cannot vote yet: without `+info`, a new client finds them so.
 pub(super) fn no_quorum(context: &ClientContext, mut report: Report) -> InspectError {
-    report.explain_waits(|node| Some(context.why_it_waits(node, Use::Read)));
+    report.explain_waits(|node, from| context.why_it_waits(node, Use::Read, from));
     InspectError::NoQuorum(Box::new(report))
 }
 

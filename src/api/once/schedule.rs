@@ -14,9 +14,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::future::join_all;
 
 use super::OnceJob;
-use super::name::with_slot;
 use super::outcome::{Once, Skipped};
-use super::slot::since_1970;
+use super::slot::{since_1970, start_of};
 use super::success::JobResult;
 use crate::api::lock::guard::Owner;
 use crate::api::lock::handle::LockHandle;
@@ -291,7 +290,7 @@ impl Schedule {
         if self.is_done(number) {
             return Some(true);
         }
-        match self.job.inspect_slot(&with_slot(&self.job.name, &number.to_string())).await {
+        match self.job.inspect_slot(&number.to_string()).await {
             Ok(status) if status.is_done() => Some(true),
             Ok(status) if status.lock().by_majority() => None,
             _ => Some(self.is_done(number)),
@@ -324,9 +323,7 @@ impl Schedule {
     }
 
     fn start_of(&self, number: u64) -> Duration {
-        const NANOS_PER_SECOND: u128 = 1_000_000_000;
-        let nanos = self.length.as_nanos() * u128::from(number);
-        Duration::new((nanos / NANOS_PER_SECOND) as u64, (nanos % NANOS_PER_SECOND) as u32)
+        start_of(number.into(), self.length)
     }
 
     /// Sleeps until `time`, or until the clock has left the period `number`.

@@ -25,6 +25,23 @@ pub(crate) const MIN_TIME: Duration = Duration::from_secs(1);
 /// at each call.
 const MAX_TIME: Duration = Duration::from_secs(1_000_000 * 365 * 24 * 3_600);
 
+/// A period that the command has chosen.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, unreachable_pub))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FixedPeriod {
+    /// The time from one period to the next.
+    pub length: Duration,
+    /// The name of the slot.
+    pub number: u128,
+    /// When the period begins, since 1970.
+    pub start: Duration,
+}
+
+/// Returns when a period in UTC begins, since 1970.
+pub(crate) fn start_of(number: u128, length: Duration) -> Duration {
+    Duration::from_nanos_u128(length.as_nanos().saturating_mul(number).min(Duration::MAX.as_nanos()))
+}
+
 #[derive(Clone)]
 pub(super) enum Slot {
     Unset,

@@ -4,8 +4,8 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::api::lock::inspect::Inspection;
-use crate::error::InspectError;
-use crate::protocol::once::{Record, is_not_done};
+use crate::error::{InspectError, evicted_until};
+use crate::protocol::once::{Record, RecordKey, is_not_done};
 use crate::protocol::report::Report;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
@@ -13,11 +13,13 @@ use crate::protocol::text::{in_utc, printable};
 
 /// The state of one slot of a job. Returned by [`OnceJob::inspect`](crate::OnceJob::inspect).
 ///
-/// `{}` prints `not done`, or `done since 2026-12-24 14:05:03 UTC by host-1/4711`.
+/// `{}` prints `not done`, `done since 2026-12-24 14:05:03 UTC by host-1/4711`, or
+/// [`unknown`](JobStatus::unknown_until) with its cause.
 #[derive(Clone, Debug)]
 pub struct JobStatus {
     lock_name: String,
     record: Option<Record>,
+    unknown_until: Option<SystemTime>,
     lock: Inspection,
     /// The replies about the record.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
@@ -27,25 +29,35 @@ pub struct JobStatus {
 impl JobStatus {
     pub(crate) fn new(
         lock_name: String,
+        key: &RecordKey,
         round: &Round,
         lock: Inspection,
         config: &LockConfig,
     ) -> Result<Self, InspectError> {
         let record = Record::found_by(round);
-        if record.is_none() && !is_not_done(round, config.quorum.majority()) {
+        let majority = config.quorum.majority();
+        let unknown_until = key.unknown_until(round, majority).map(|since_1970| UNIX_EPOCH + since_1970);
+        if record.is_none() && unknown_until.is_none() && !is_not_done(round, majority) {
             return Err(InspectError::NoQuorum(Box::new(round.report(config))));
         }
-        Ok(JobStatus { lock_name, record, lock, report: round.report(config) })
+        Ok(JobStatus { lock_name, record, unknown_until, lock, report: round.report(config) })
     }
 
     /// Whether a node has shown a record that the slot is done. [`run`](crate::OnceJob::run) skips the slot
     /// if such a node replies within one [node timeout](crate::RedlockBuilder::node_timeout) after a
     /// majority.
     ///
-    /// `false` does not prove that the job has not run: its record may have expired, or been
-    /// [evicted](crate::guide::servers#flushes-and-evictions).
+    /// `false` does not prove that the job has not run: its record may have expired, or the answer is
+    /// [unknown](JobStatus::unknown_until).
     pub fn is_done(&self) -> bool {
         self.record.is_some()
+    }
+
+    /// Set if no node has a record, but the nodes may have evicted it together with their
+    /// [ledger](crate::guide::servers#flushes-and-evictions). [`run`](crate::OnceJob::run) would fail with
+    /// [`RunUnknown`](crate::AcquireError::RunUnknown), which has the same time.
+    pub fn unknown_until(&self) -> Option<SystemTime> {
+        self.unknown_until
     }
 
     /// When the slot was done, by the clock of the machine that ran it. With
@@ -76,6 +88,9 @@ impl JobStatus {
 
 impl fmt::Display for JobStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(until) = self.unknown_until {
+            return write!(f, "unknown: {}", evicted_until(until));
+        }
         let Some(record) = &self.record else { return f.write_str("not done") };
         f.write_str("done")?;
         if let Some(since) = record.since {

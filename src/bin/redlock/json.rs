@@ -1,6 +1,6 @@
 //! What the outputs of `--json` share. Other programs read them, so a field keeps its name and its meaning.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use redlock_quorum::{Diagnosis, Inspection, JobStatus};
 use serde_json::{Value, json};
@@ -69,15 +69,16 @@ pub(crate) fn named_state_as_json(lock: &[u8], state: &Inspection, job: Option<&
     }
     if let Some(job) = job {
         shown["is_done"] = job.is_done().into();
-        shown["done_since"] = done_since(job).into();
+        shown["done_since"] = in_words(job.done_since()).into();
+        shown["unknown_until"] = in_words(job.unknown_until()).into();
         shown["done_by"] = job.done_by().into();
     }
     shown
 }
 
-/// Returns the time at which the slot was done, for other programs.
-fn done_since(status: &JobStatus) -> Option<String> {
-    let time = jiff::Timestamp::try_from(status.done_since()?).ok()?;
+/// Formats a time for other programs.
+fn in_words(time: Option<SystemTime>) -> Option<String> {
+    let time = jiff::Timestamp::try_from(time?).ok()?;
     Some(time.to_string())
 }
 

@@ -2,31 +2,48 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
-use redlock_quorum::internal::{parse_slot_lock, printable, slot_number};
+use jiff::{Timestamp, ZonedDateTime};
+use redlock_quorum::internal::{FixedPeriod, in_period, parse_slot_lock, period_in_utc, printable};
 use redlock_quorum::{InspectError, Inspection, JobStatus, OnceJob, Redlock};
 
 use crate::exit::CommandError;
 
 /// Schedules with longer periods use the local time. They would be skipped on the day on which the clocks are
 /// changed, if their periods were counted in UTC.
-pub(crate) const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
+const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
 
 /// Common values of `TZ` for which the fallback to UTC is right.
 const UTC_ALIASES: [&str; 4] = ["UTC", "Etc/UTC", "GMT", "Etc/GMT"];
 
 /// Returns the slot of `--every` at this moment.
-pub(crate) fn period_number(period: Duration) -> u128 {
-    if period <= MAX_UTC_PERIOD {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        return slot_number(since_1970, period);
+pub(crate) fn present_period(length: Duration) -> FixedPeriod {
+    if length <= MAX_UTC_PERIOD {
+        return period_in_utc(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), length);
     }
-    let now = ZonedDateTime::now();
+    local_period(&ZonedDateTime::now(), length)
+}
+
+fn local_period(now: &ZonedDateTime, length: Duration) -> FixedPeriod {
     let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
     // Local periods have whole seconds. This is part of the data format.
-    let period = Duration::from_secs(period.as_secs());
-    slot_number(Duration::from_secs(local_seconds.unsigned_abs()), period)
+    let whole = Duration::from_secs(length.as_secs());
+    let period = period_in_utc(Duration::from_secs(local_seconds.unsigned_abs()), whole);
+    // The offset can have changed since the period began. If in doubt, an earlier start is safe.
+    let start = || {
+        let local =
+            TimeZone::UTC.to_datetime(Timestamp::from_second(period.start.as_secs().try_into().ok()?).ok()?);
+        let start = now.time_zone().to_ambiguous_timestamp(local).earlier().ok()?;
+        Some(Duration::from_secs(start.as_second().try_into().ok()?))
+    };
+    FixedPeriod { length, start: start().unwrap_or_default(), ..period }
+}
+
+/// Returns the job in a period of `--every`.
+pub(crate) fn periodic_job(redlock: &Redlock, name: &str, period: FixedPeriod) -> OnceJob {
+    let job = redlock.once(name);
+    let is_local = period.length > MAX_UTC_PERIOD;
+    in_period(if is_local { job.slot(period.number.to_string()) } else { job.every(period.length) }, period)
 }
 
 /// Fails if `--every` would count its periods in another zone than the one that is configured. A machine with
@@ -87,5 +104,27 @@ pub(crate) async fn inspect(
     match std::str::from_utf8(lock).ok().and_then(|lock| job_of(redlock, lock)) {
         Some(job) => job.inspect().await.map(|status| (status.lock().clone(), Some(status))),
         None => Ok((redlock.mutex(lock).inspect().await?, None)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A later start would let a missing record count in a ledger that began after the job has run.
+    #[test]
+    fn local_period_begins_with_the_offset_of_its_own_start() {
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("a rule");
+        for (now, hours, start) in [
+            ("2027-01-08T12:00:00Z", 24, "2027-01-07T23:00:00Z"),
+            ("2027-03-28T12:00:00Z", 24, "2027-03-27T23:00:00Z"),
+            ("2027-10-31T12:00:00Z", 24, "2027-10-30T22:00:00Z"),
+            // It is 02:30 for the second time.
+            ("2027-10-31T01:30:00Z", 2, "2027-10-31T00:00:00Z"),
+        ] {
+            let [now, start] = [now, start].map(|time| time.parse::<Timestamp>().expect("a time"));
+            let period = local_period(&ZonedDateTime::new(now, zone.clone()), Duration::from_hours(hours));
+            assert_eq!(period.start.as_secs(), start.as_second().unsigned_abs(), "{now}");
+        }
     }
 }

@@ -63,7 +63,9 @@ impl ActiveClaim {
     fn explain(&self, mut failure: AcquireFailure, now: Instant) -> Cause {
         match &self.recovery {
             Some(recovery) => recovery.explain(&mut failure, now),
-            None => failure.report.explain_waits(|node| Some(self.context.why_it_waits(node, Use::Plain))),
+            None => {
+                failure.report.explain_waits(|node, from| self.context.why_it_waits(node, Use::Plain, from));
+            }
         }
         Cause::Nodes(Arc::new(failure))
     }

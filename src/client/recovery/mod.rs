@@ -22,7 +22,6 @@ use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Instant;
 use crate::protocol::voter::readiness::Use;
 use crate::protocol::voter::settings::RestartProtection;
-use crate::protocol::voter::wait::{Loss, WaitCause};
 use crate::protocol::wire::{Answer, Command, Intent, Key, MarkerReport, NodeAnswer, NodeIndex};
 use crate::system::clock::{Clock, strict_timeout_at, timeout_at};
 use crate::system::sync::lock;
@@ -149,7 +148,7 @@ impl NodeRecovery {
 
     /// Adds to the failure of a fenced lock why nodes cannot vote. It stays `NotReady` only if waiting helps.
     pub(crate) fn explain(&self, failure: &mut AcquireFailure, now: Instant) {
-        failure.report.explain_waits(|node| Some(self.why_it_waits(node, now)));
+        failure.report.explain_waits(|node, from| self.why_it_waits(node, from, now));
         if !matches!(failure.reason, FailureReason::NotReady { .. } | FailureReason::NoQuorum) {
             return;
         }
@@ -162,14 +161,11 @@ impl NodeRecovery {
         }
     }
 
-    fn why_it_waits(&self, node: NodeIndex, now: Instant) -> Arc<str> {
+    fn why_it_waits(&self, node: NodeIndex, from: Instant, now: Instant) -> Arc<str> {
         let has_marker = lock(&self.state).marker_recovery.can_vote(node);
-        let wait = self.context.upgrade().map(|context| context.voters.borrow().wait(node, Use::Fenced));
-        match wait.filter(|wait| now < wait.from).map(|wait| wait.cause) {
-            Some(cause) if has_marker || cause == WaitCause::Witness(Loss::Eviction) => {
-                cause.to_string().into()
-            }
-            _ => MARKER_IS_MISSING.into(),
+        match self.context.upgrade().filter(|_| has_marker && now < from && from < Instant::NEVER) {
+            Some(context) => context.why_it_waits(node, Use::Fenced, from),
+            None => MARKER_IS_MISSING.into(),
         }
     }
 

@@ -42,7 +42,7 @@ pub(crate) struct MemoryGroup {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) host: Option<Arc<dyn Host>>,
     pub(crate) seed: u64,
-    /// Whether clients notice restarts, flushes, evictions and changed keys, as with real servers. Otherwise,
+    /// Whether clients notice restarts, flushes, evicted ledgers and changed keys, as with real servers. Otherwise,
     /// a node that has lost data can vote at once.
     pub(crate) is_like_production: bool,
     /// For locks that a test sets without a client.

@@ -14,12 +14,12 @@ use crate::protocol::voter::messages::{Check, Greeting, Input, Output};
 use crate::protocol::voter::model::ServerModel;
 use crate::protocol::voter::readiness::Readiness;
 use crate::protocol::voter::witness::Replacement;
-use crate::protocol::wire::{LeaseId, NodeIndex};
+use crate::protocol::wire::{Command, Key, LeaseId, NodeAnswer, NodeIndex};
 
 /// What outlasts the processes of a node.
 #[derive(Default)]
 pub(super) struct Past {
-    /// In an empty restart, a flush or an eviction.
+    /// In an empty restart, a flush or the eviction of a ledger.
     pub(super) has_lost_data: bool,
     written_witnesses: u128,
 }
@@ -31,15 +31,16 @@ pub(super) struct NodeView<'a> {
 }
 
 impl NodeView<'_> {
-    /// Writes a witness that looks `age` old, unless the present one is older.
-    pub(super) fn backdate_witness(mut self, age: Duration) {
-        let found = self.server.look();
-        if found.age().is_none_or(|present| present < age) {
-            self.replace(&Replacement { found, overwrites: true }, self.server.time - age);
+    /// See [`Node::bootstrap_ledger`](crate::node::Node::bootstrap_ledger).
+    pub(super) fn bootstrap_ledger(mut self, lock: &Key, age: Duration) {
+        self.server.declare_clean(lock.namespace());
+        let (found, is_own) = (self.server.look(), lock.namespace() == self.server.namespace.as_bytes());
+        if is_own && found.age().is_none_or(|present| present < age) {
+            self.replace(Replacement { database: found.database, overwrites: true }, self.server.time - age);
         }
     }
 
-    fn replace(&mut self, replacement: &Replacement, written_at: Instant) {
+    fn replace(&mut self, replacement: Replacement, written_at: Instant) {
         // Not from the entropy of a client, which would change the history of each seed.
         self.past.written_witnesses += 1;
         self.server.replace(replacement, LeaseId(self.past.written_witnesses), written_at);
@@ -48,7 +49,7 @@ impl NodeView<'_> {
     fn answer(&mut self, output: Output) -> Option<Input> {
         match output {
             Output::Ask(check) => {
-                if let Check::Look { replacement: Some(replacement), .. } = &check {
+                if let Check::Look { replacement: Some(replacement), .. } = check {
                     // Without a loss, it is as old as the node, so that a test does not wait for its first
                     // lock.
                     self.replace(
@@ -59,7 +60,11 @@ impl NodeView<'_> {
                 Some(Input::Checked(self.server.read(&check)))
             }
             Output::DateMaster => Some(Input::Dated(None)),
-            Output::Deliver => None,
+            Output::Store(judgment) => {
+                self.server.store_verdict(&judgment);
+                None
+            }
+            Output::Deliver | Output::Sweep => None,
             Output::Probe | Output::Refuse(_) | Output::Leave(_) => {
                 unreachable!("the node refuses nothing, has no replica, and outlives its connections")
             }
@@ -92,6 +97,19 @@ impl MemoryVoter {
     /// Must be called after each change that a look at the witness could show.
     pub(super) fn check(&mut self, view: NodeView<'_>, now: Instant) {
         self.drive(Input::VotesSent, view, now);
+    }
+
+    /// Marks an answer that the age of its ledger does not cover. The command has just been executed.
+    pub(super) fn weigh(
+        &mut self,
+        mut view: NodeView<'_>,
+        now: Instant,
+        command: &Command,
+        answer: NodeAnswer,
+    ) -> NodeAnswer {
+        let Some(doubt) = view.server.date(command, &answer.reply) else { return answer };
+        self.drive(Input::Doubted(command.key().clone(), doubt), view, now);
+        self.voter.weigh(now, command, answer, doubt)
     }
 
     fn drive(&mut self, input: Input, mut view: NodeView<'_>, now: Instant) {

@@ -24,6 +24,7 @@ use crate::node::backend::SharedVoters;
 use crate::node::{Listener, Node, NodeEvents, ReplySender};
 use crate::protocol::fencing::marker::{Nonce, Process, SharedConfig, VoteCheck};
 use crate::protocol::fencing::token::{FURTHEST_AHEAD, FencingToken};
+use crate::protocol::ledger::RecordWindow;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::readers::{READER_AT_GATE, WRITER_AT_GATE};
 use crate::protocol::round::RoundId;
@@ -266,13 +267,17 @@ enum Act {
     Ask { in_full: bool, command: Command },
     /// A client sends commands for different keys at once, so that they are sent in a batch.
     AskAtOnce { in_full: bool, commands: Vec<Command> },
-    /// Another program sets a key, with or without an expiry.
+    /// Another program sets a key, with or without an expiry. An operator has deleted its shadow.
     Put { key: Key, value: Value, millis: Option<u64> },
-    /// An operator deletes a key.
-    Delete { key: Key },
+    /// The server evicts a key, if it has an expiry.
+    Evict { key: Key },
+    /// The server evicts the readers of a lock.
+    EvictReaders { key: Key },
+    /// The server evicts the ledger of the key's namespace.
+    EvictLedger { key: Key },
     /// An operator deletes the marker of the key's namespace.
     DeleteMarker { key: Key },
-    /// An operator removes the expiry of a key.
+    /// An operator removes the expiry of a key, and its shadow.
     Persist { key: Key },
     /// An operator deletes all scripts from the server.
     ForgetScripts,
@@ -302,9 +307,36 @@ fn trace() -> impl Strategy<Value = Vec<TraceStep>> {
     let step = prop_oneof![2 => wait, 5 => act().prop_map(TraceStep::Act)].prop_map(|step| vec![step]);
     let parts = prop_oneof![
         30 => step, 1 => hand_over(), 1 => marker_recovery(), 2 => releases_at_once(), 2 => writes_at_once(),
-        1 => proposals_at_once(), 2 => polls_at_once(), 3 => readers(), 3 => queue()
+        1 => proposals_at_once(), 2 => polls_at_once(), 3 => readers(), 3 => queue(), 2 => attempts_at_once()
     ];
-    vec(parts, 1..40).prop_map(|parts| parts.concat())
+    vec((parts, proptest::bool::weighted(0.2)), 1..40).prop_map(|parts| {
+        parts
+            .into_iter()
+            .flat_map(|(part, evicts)| if evicts { with_evictions(part) } else { part })
+            .collect()
+    })
+}
+
+/// Evicts the key of each single command after it.
+fn with_evictions(steps: Vec<TraceStep>) -> Vec<TraceStep> {
+    let eviction = |step: &TraceStep| match step {
+        TraceStep::Act(Act::Ask { command, .. }) => {
+            Some(TraceStep::Act(Act::Evict { key: command.key().clone() }))
+        }
+        _ => None,
+    };
+    steps.into_iter().flat_map(|step| [Some(step.clone()), eviction(&step)]).flatten().collect()
+}
+
+/// Several plain locks are attempted at once.
+fn attempts_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
+    (subsequence(keys().to_vec(), 2..=3), our_value(), ttl(), any::<bool>()).prop_map(
+        |(keys, value, ttl, in_full)| {
+            let commands =
+                keys.into_iter().map(|key| Command::Acquire { key, value: value.clone(), ttl }).collect();
+            vec![TraceStep::Act(Act::AskAtOnce { in_full, commands })]
+        },
+    )
 }
 
 /// Two clients queue for one lock, beside a reader and waiters that are only notified.
@@ -328,6 +360,7 @@ fn queue() -> impl Strategy<Value = Vec<TraceStep>> {
         ];
         let step = prop_oneof![
             12 => (any::<bool>(), command).prop_map(|(in_full, command)| TraceStep::Act(Act::Ask { in_full, command })),
+            1 => lock().prop_map(|key| TraceStep::Act(Act::Evict { key })),
             1 => (lock(), 0..=1u64).prop_map(|(key, later)| TraceStep::WaitForTheEnd { key, earlier: 0, later }),
         ];
         vec(step, 1..20)
@@ -356,6 +389,8 @@ fn readers() -> impl Strategy<Value = Vec<TraceStep>> {
         ];
         let step = prop_oneof![
             8 => (any::<bool>(), command).prop_map(|(in_full, command)| TraceStep::Act(Act::Ask { in_full, command })),
+            1 => lock().prop_map(|key| TraceStep::Act(Act::EvictReaders { key })),
+            1 => select(vec![key.clone(), key.gate()]).prop_map(|key| TraceStep::Act(Act::Evict { key })),
             1 => (1..=6u64).prop_map(|millis| TraceStep::Wait { millis }),
             1 => (lock(), 0..=1u64).prop_map(|(key, earlier)| TraceStep::WaitForTheEnd { key, earlier, later: 0 }),
         ];
@@ -512,7 +547,8 @@ fn act() -> impl Strategy<Value = Act> {
         20 => (any::<bool>(), command()).prop_map(|(in_full, command)| Act::Ask { in_full, command }),
         2 => (key(), value(), proptest::option::of(millis()))
             .prop_map(|(key, value, millis)| Act::Put { key, value, millis }),
-        1 => key().prop_map(|key| Act::Delete { key }),
+        4 => key().prop_map(|key| Act::Evict { key }),
+        1 => key().prop_map(|key| Act::EvictLedger { key }),
         1 => key().prop_map(|key| Act::DeleteMarker { key }),
         1 => key().prop_map(|key| Act::Persist { key }),
         1 => Just(Act::ForgetScripts),
@@ -541,6 +577,10 @@ fn command() -> impl Strategy<Value = Command> {
         }),
         1 => key().prop_map(|key| Command::LeaveWaitList { key }),
         3 => key().prop_map(|key| Command::Inspect { key }),
+        2 => (key(), any::<bool>()).prop_map(|(key, adopts)| {
+            let window = RecordWindow { called_at: Instant::default(), length: Duration::ZERO };
+            Command::Inspect { key: key.with(Usage::Record { window, adopts }) }
+        }),
         1 => key().prop_map(|key| Command::Exists { key }),
         1 => key().prop_map(|key| Command::Remove { key }),
         3 => (key(), our_value(), ttl(), 0..2u64).prop_map(|(key, value, ttl, revision)| {
@@ -733,7 +773,9 @@ struct Played {
 impl Played {
     /// Checks that rare answers occurred, too. Only with enough test sequences.
     fn assert_all_was_seen(&self) {
-        const ALL: [&str; 49] = [
+        const ALL: [&str; 51] = [
+            "all granted at once",
+            "some granted at once",
             "queued",
             "queued, and reserved",
             "reader granted",
@@ -945,13 +987,32 @@ impl<'a> TestClients<'a> {
                     set.arg("PX").arg(*millis);
                 });
                 self.operate::<()>(&set).await;
+                self.delete_shadow(key).await;
                 Said::Done
             }
-            Act::Delete { key } => changed(self.operate(redis::cmd("DEL").arg(key.as_bytes())).await),
+            Act::Evict { key } => {
+                let evict = "if redis.call('PTTL', KEYS[1]) >= 0 then redis.call('DEL', KEYS[1]) end";
+                self.operate::<()>(redis::cmd("EVAL").arg(evict).arg(1).arg(key.as_bytes())).await;
+                Said::Done
+            }
+            Act::EvictReaders { key } => {
+                self.operate::<()>(redis::cmd("DEL").arg(key.readers().concat())).await;
+                Said::Done
+            }
+            Act::EvictLedger { key } => {
+                self.operate::<()>(redis::cmd("DEL").arg(key.ledger().concat())).await;
+                Said::Done
+            }
             Act::DeleteMarker { key } => {
                 changed(self.operate(redis::cmd("DEL").arg(key.marker().concat())).await)
             }
-            Act::Persist { key } => changed(self.operate(redis::cmd("PERSIST").arg(key.as_bytes())).await),
+            Act::Persist { key } => {
+                let had_expiry = self.operate(redis::cmd("PERSIST").arg(key.as_bytes())).await;
+                if had_expiry {
+                    self.delete_shadow(key).await;
+                }
+                Said::Changed(had_expiry)
+            }
             Act::ForgetScripts => {
                 self.operate::<()>(redis::cmd("SCRIPT").arg("FLUSH")).await;
                 Said::Done
@@ -990,10 +1051,23 @@ impl<'a> TestClients<'a> {
                 store.put(now, key, value, millis.map_or(Duration::MAX, Duration::from_millis));
                 Said::Done
             }
-            Act::Delete { key } => Said::Changed(store.remove(now, key)),
+            Act::Evict { key } => {
+                if has_expiry(store, now, key) {
+                    store.evict(key);
+                }
+                Said::Done
+            }
+            Act::EvictReaders { key } => {
+                store.evict_readers(key);
+                Said::Done
+            }
+            Act::EvictLedger { key } => {
+                store.evict_ledger(key.namespace());
+                Said::Done
+            }
             Act::DeleteMarker { key } => Said::Changed(store.forget_marker(key)),
             Act::Persist { key } => {
-                let has_expiry = store.key_state(now, key).is_some_and(|seen| seen.expires_in.is_some());
+                let has_expiry = has_expiry(store, now, key);
                 let value = store.keys(now).find(|(other, _)| *other == key).map(|(_, value)| value.clone());
                 if let Some(value) = value.filter(|_| has_expiry) {
                     store.put(now, key, &value, Duration::MAX);
@@ -1019,10 +1093,21 @@ impl<'a> TestClients<'a> {
         if self.time.keeps_order() { messages } else { Vec::new() }
     }
 
+    async fn delete_shadow(&self, key: &Key) {
+        self.operate::<()>(
+            redis::cmd("HDEL").arg(key.ledger().concat()).arg([b"=", key.as_bytes()].concat()),
+        )
+        .await;
+    }
+
     async fn operate<T: redis::FromRedisValue>(&self, command: &redis::Cmd) -> T {
         let mut operator = self.operator.clone();
         promptly(command.query_async(&mut operator)).await.expect("an operator may do all")
     }
+}
+
+fn has_expiry(store: &mut Store, now: Instant, key: &Key) -> bool {
+    store.has_key(now, key) && store.key_state(now, key).is_some_and(|seen| seen.expires_in.is_some())
 }
 
 /// A script reads the clock once for the remaining time of a key, and again for the time that it reports. So
@@ -1049,10 +1134,14 @@ fn ends_within(possible: &Possible, act: &Act, moments: &RangeInclusive<u64>) ->
 fn key_of(act: &Act) -> Option<&Key> {
     match act {
         Act::Ask { command, .. } => Some(command.key()),
-        Act::Put { key, .. } | Act::Delete { key } | Act::Persist { key } => Some(key),
-        Act::AskAtOnce { .. } | Act::DeleteMarker { .. } | Act::ForgetScripts | Act::ForgeWaiters { .. } => {
-            None
+        Act::Put { key, .. } | Act::Evict { key } | Act::EvictReaders { key } | Act::Persist { key } => {
+            Some(key)
         }
+        Act::AskAtOnce { .. }
+        | Act::EvictLedger { .. }
+        | Act::DeleteMarker { .. }
+        | Act::ForgetScripts
+        | Act::ForgeWaiters { .. } => None,
     }
 }
 
@@ -1136,6 +1225,7 @@ fn kind_of_all(answers: &[NodeAnswer]) -> Option<&'static str> {
     }
     let kinds = [
         (deleted, "all deleted at once", "some deleted at once"),
+        (count(&Answer::Granted), "all granted at once", "some granted at once"),
         (count(&Answer::Present), "all extended at once", "some extended at once"),
         (count(&Answer::GrantedWithToken), "all accepted at once", "some accepted at once"),
     ];

@@ -199,7 +199,7 @@ fn release(name: &str, notify: NotifyNext) -> Command {
 #[tokio::test(start_paused = true)]
 async fn command_sent_during_the_restart_wait_gets_no_vote() {
     let batch = vec![extend("a", TTL), extend("b", TTL)];
-    for (commands, reply) in [(vec![acquire("a")], "+OK\r\n"), (batch, ":2\r\n")] {
+    for (commands, reply) in [(vec![acquire("a")], ":1\r\n"), (batch, ":2\r\n")] {
         let mut rig = Rig::new();
         rig.send(&commands).await;
         let end_of_wait = SystemClock.now() + Duration::from_micros(1);
@@ -315,7 +315,8 @@ async fn refused_attempt_in_turn_is_repeated_only_before_its_release() {
         rig.send(releases).await;
         rig.server.write_all(b"-NOPERM no permission\r\n").await.expect("an open connection");
         let calls = rig.calls().await;
-        assert_eq!(calls.iter().filter(|call| call.starts_with("SET ")).count(), repeated, "{calls:?}");
+        let attempts = calls.iter().filter(|call| call.ends_with(" 2 redlock:a redlock#held 600000 a"));
+        assert_eq!(attempts.count(), repeated, "{calls:?}");
     }
 }
 

@@ -1,13 +1,14 @@
-//! Finds the keys with a prefix. Asks for one page at a time on the connection of the locks, so that renewals
+//! Finds the keys and the shadows with a prefix. Asks for one page at a time on the connection of the locks, so that renewals
 //! pass between the pages.
 
 use std::collections::BTreeSet;
 
-use redis::Value as Wire;
+use redis::{Cmd, Value as Wire};
 use tokio::sync::{oneshot, watch};
 
 use super::address::target::Target;
 use super::codec::errors::refusal;
+use super::ledger::questions::time_in;
 use super::mailbox::Mailbox;
 use super::pipeline::NodeRequest;
 use super::state::ConnectionState;
@@ -34,26 +35,70 @@ pub(super) async fn scan(
     prefix: &Key,
     limit: usize,
 ) -> Result<BTreeSet<Vec<u8>>, Unknown> {
-    let (pattern, mut cursor, mut endings) = (pattern(prefix.as_bytes()), b"0".to_vec(), BTreeSet::new());
-    let mut count = FIRST_COUNT;
-    loop {
-        let mut question = redis::cmd("SCAN");
-        question.arg(&cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(count).arg("TYPE").arg("string");
+    let ask = async |question: Cmd| {
         let (sender, reply) = oneshot::channel();
         mailbox.submit(NodeRequest::Question(question, sender)).run();
         let reply = reply.await.ok().filter(|_| state.has_changed().is_ok_and(|has_changed| !has_changed));
-        let (next, keys) = page(reply.ok_or(Unknown::ConnectionLost)?, target)?;
-        let mut bytes = 0;
-        for key in keys {
-            let Wire::BulkString(key) = key else { return Err(Unknown::UnexpectedReply) };
-            bytes += key.len();
-            endings.insert(key.strip_prefix(prefix.as_bytes()).ok_or(Unknown::UnexpectedReply)?.to_vec());
+        reply.ok_or(Unknown::ConnectionLost)
+    };
+    let mut endings = BTreeSet::new();
+    // Without the time, the inspection of each name finds out whether its shadow has ended.
+    let now = ask(redis::cmd("TIME")).await?.as_sequence().and_then(time_in).unwrap_or(0) / 1_000;
+    for source in [Source::Keys, Source::Shadows { now }] {
+        let (mut cursor, mut count) = (b"0".to_vec(), FIRST_COUNT);
+        let start = source.start(prefix);
+        while endings.len() <= limit {
+            let (next, items) = page(ask(source.question(prefix, &cursor, count)).await?, target)?;
+            for name in source.names(&items) {
+                endings.insert(name.strip_prefix(&start[..]).ok_or(Unknown::UnexpectedReply)?.to_vec());
+            }
+            if next == b"0" {
+                break;
+            }
+            cursor = next;
+            let bytes: usize = items.iter().map(Vec::len).sum();
+            count = (count * PAGE_BYTES / bytes.max(1)).clamp(1, MAX_COUNT.min(count * MAX_GROWTH));
         }
-        if next == b"0" || endings.len() > limit {
-            return Ok(endings);
+    }
+    Ok(endings)
+}
+
+#[derive(Clone, Copy)]
+enum Source {
+    Keys,
+    /// With the server's time in milliseconds.
+    Shadows {
+        now: u64,
+    },
+}
+
+impl Source {
+    /// Returns how each name begins.
+    fn start(self, prefix: &Key) -> Vec<u8> {
+        match self {
+            Source::Keys => prefix.as_bytes().to_vec(),
+            Source::Shadows { .. } => [b"=", prefix.as_bytes()].concat(),
         }
-        cursor = next;
-        count = (count * PAGE_BYTES / bytes.max(1)).clamp(1, MAX_COUNT.min(count * MAX_GROWTH));
+    }
+
+    fn question(self, prefix: &Key, cursor: &[u8], count: usize) -> Cmd {
+        let mut question = match self {
+            Source::Keys => redis::cmd("SCAN"),
+            Source::Shadows { .. } => redis::cmd("HSCAN").arg(prefix.ledger().concat()).take(),
+        };
+        question.arg(cursor).arg("MATCH").arg(pattern(&self.start(prefix))).arg("COUNT").arg(count);
+        if let Source::Keys = self {
+            question.arg("TYPE").arg("string");
+        }
+        question
+    }
+
+    /// Leaves out the shadows that have ended.
+    fn names(self, items: &[Vec<u8>]) -> Vec<&Vec<u8>> {
+        let Source::Shadows { now } = self else { return items.iter().collect() };
+        let end = |entry: &[u8]| str::from_utf8(entry.split(|byte| *byte == b' ').next()?).ok()?.parse().ok();
+        let live = items.as_chunks().0.iter().filter(|[_, entry]| end(entry) >= Some(now));
+        live.map(|[field, _]| field).collect()
     }
 }
 
@@ -63,17 +108,25 @@ fn pattern(prefix: &[u8]) -> Vec<u8> {
     escaped.chain(*b"*").collect()
 }
 
-/// Returns the next cursor, and the keys.
-fn page(reply: Wire, target: &Target) -> Result<(Vec<u8>, Vec<Wire>), Unknown> {
+/// Returns the next cursor, and the strings of the page.
+fn page(reply: Wire, target: &Target) -> Result<(Vec<u8>, Vec<Vec<u8>>), Unknown> {
     match reply {
         Wire::ServerError(error) => {
             Err(Unknown::Refused(match refusal(&error, |text| target.printable(text)) {
-                Refusal::NoPermission(_) => Refusal::NoPermission(Some("listing locks needs +scan".into())),
+                Refusal::NoPermission(_) => {
+                    Refusal::NoPermission(Some("listing locks needs +scan and +hscan".into()))
+                }
                 other => other,
             }))
         }
         Wire::Array(parts) => match <[Wire; 2]>::try_from(parts) {
-            Ok([Wire::BulkString(cursor), Wire::Array(keys)]) => Ok((cursor, keys)),
+            Ok([Wire::BulkString(cursor), Wire::Array(items)]) => {
+                let string = |item| match item {
+                    Wire::BulkString(bytes) => Ok(bytes),
+                    _ => Err(Unknown::UnexpectedReply),
+                };
+                Ok((cursor, items.into_iter().map(string).collect::<Result<_, _>>()?))
+            }
             _ => Err(Unknown::UnexpectedReply),
         },
         _ => Err(Unknown::UnexpectedReply),

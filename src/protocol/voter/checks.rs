@@ -5,26 +5,30 @@
 //! |---|---|
 //! | quick | behind each batch of votes |
 //! | look | instead, if the last look is getting old, or a check has failed. Also every [`LOOK_EVERY`] |
-//! | replacement, with a look | after a look that has found no intact witness |
+//! | full look | after an answer or a look from a ledger that has no [verdict](super::verdicts) |
+//! | replacement, with a full look | after a look that has found no intact witness |
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::messages::{Check, CheckReply, Output};
-use super::witness::{LOOK_EVERY, Look, Verdict, WitnessCheck};
+use super::verdicts::Verdicts;
+use super::witness::{LOOK_EVERY, Look, WitnessCheck};
+use crate::protocol::ledger::{Doubt, Verdict};
 use crate::protocol::quorum::Vote;
 use crate::protocol::round::vote;
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Answer, Command, Refusal, Value};
+use crate::protocol::wire::{Answer, Command, Key, Value};
 
 /// A quick check counts only if it *arrives* within this time after a look was *sent*. A server does not
-/// restart, or begin to evict, in so short a time. The sending of the vote would not do, because a proxy can
+/// restart in so short a time. The sending of the vote would not do, because a proxy can
 /// hold a command through a restart.
 pub const LOOK_LASTS: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Checks {
     expectation: Expectation,
+    verdicts: Verdicts,
     in_flight: VecDeque<SentCheck>,
     last_look_sent: Instant,
     last_round_trip: Duration,
@@ -34,14 +38,12 @@ pub(super) struct Checks {
 
 #[derive(Clone, Debug, PartialEq, Hash)]
 enum Expectation {
-    /// The client has no protection, acquires no locks, or accepts the evictions of this server.
+    /// The client has no protection, or acquires no locks.
     NoWitness,
     /// Only a look can confirm votes.
     Unknown,
     Witness {
         value: Value,
-        /// `None` unless the server can evict, and reports this number.
-        evicted_keys: Option<u64>,
         /// When the look was sent that has found this.
         since: Instant,
     },
@@ -52,14 +54,16 @@ enum Expectation {
 #[derive(Clone, Copy, Debug, Hash)]
 struct SentCheck {
     at: Instant,
+    is_full: bool,
     is_replacement: bool,
 }
 
 impl Checks {
     /// No vote relies on the look of the handshake, so the first check is a look.
-    pub(super) fn new(now: Instant, uses_witness: bool) -> Self {
+    pub(super) fn new(now: Instant, uses_witness: bool, verdicts: Verdicts) -> Self {
         Checks {
             expectation: if uses_witness { Expectation::Unknown } else { Expectation::NoWitness },
+            verdicts,
             in_flight: VecDeque::new(),
             last_look_sent: Instant::default(),
             last_round_trip: Duration::ZERO,
@@ -68,7 +72,24 @@ impl Checks {
     }
 
     pub(super) fn are_needed(&self) -> bool {
-        !matches!(self.expectation, Expectation::NoWitness)
+        self.expectation != Expectation::NoWitness || self.verdicts.is_awaited()
+    }
+
+    pub(super) fn verdict(&self, doubt: Doubt) -> Verdict {
+        self.verdicts.of(doubt)
+    }
+
+    pub(super) fn want_verdict(&mut self, now: Instant, key: &Key, doubt: Doubt, out: &mut Vec<Output>) {
+        if self.verdicts.want(key, doubt) {
+            self.ask_for_statistics(now, out);
+        }
+    }
+
+    /// A look that is in flight is behind all replies so far.
+    fn ask_for_statistics(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if !self.in_flight.iter().any(|sent| sent.is_full) {
+            self.ask(now, Check::Look { replacement: None, is_full: true }, out);
+        }
     }
 
     pub(super) fn wake_at(&self) -> Instant {
@@ -79,8 +100,9 @@ impl Checks {
         if now >= self.next_look_at {
             self.next_look_at = now + LOOK_EVERY;
             if self.in_flight.is_empty() {
-                self.ask(now, Check::Look { replacement: None, has_statistics: false }, out);
+                self.ask(now, Check::Look { replacement: None, is_full: false }, out);
             }
+            out.push(Output::Sweep);
         }
     }
 
@@ -90,10 +112,8 @@ impl Checks {
         let is_fresh = now + self.last_round_trip < self.last_look_sent + LOOK_LASTS / 2;
         let check = match &self.expectation {
             Expectation::NoWitness => return,
-            Expectation::Witness { evicted_keys, .. } if is_fresh => {
-                Check::Quick { has_evictions: evicted_keys.is_some() }
-            }
-            _ => Check::Look { replacement: None, has_statistics: false },
+            Expectation::Witness { .. } if is_fresh => Check::Quick,
+            _ => Check::Look { replacement: None, is_full: false },
         };
         self.ask(now, check, out);
     }
@@ -103,7 +123,8 @@ impl Checks {
             self.last_look_sent = now;
         }
         let is_replacement = matches!(check, Check::Look { replacement: Some(_), .. });
-        self.in_flight.push_back(SentCheck { at: now, is_replacement });
+        let is_full = matches!(check, Check::Look { is_full: true, .. });
+        self.in_flight.push_back(SentCheck { at: now, is_full, is_replacement });
         out.push(Output::Ask(check));
     }
 
@@ -117,38 +138,46 @@ impl Checks {
     ) {
         let sent = self.in_flight.pop_front().expect("each reply has its check");
         self.last_round_trip = now.since(sent.at);
+        if sent.is_full {
+            let look = if let CheckReply::Look { look, .. } = &reply { Some(look) } else { None };
+            self.verdicts.receive(look, out);
+        }
         match reply {
+            CheckReply::Busy(refusal) if self.expectation == Expectation::NoWitness => {
+                out.push(Output::Refuse(refusal));
+            }
+            _ if self.expectation == Expectation::NoWitness => self.deliver(out),
             // It has found what the replacement is about to change.
             _ if self.expectation == Expectation::Replacement && !sent.is_replacement => {}
-            CheckReply::Quick { witness, evicted_keys } => {
-                if !self.are_needed() || self.is_confirmed_by(now, witness.as_ref(), evicted_keys) {
-                    out.push(Output::Deliver);
+            CheckReply::Quick(witness) => {
+                if self.is_confirmed_by(now, witness.as_ref()) {
+                    self.deliver(out);
                 } else if self.in_flight.is_empty() {
                     self.confirm_votes(now, out);
                 }
             }
-            CheckReply::Busy(refusal) => self.refuse(now, refusal, out),
-            CheckReply::Look { look, refusal: Some(refusal), .. }
-                if witness.judge(now, &look) != Verdict::Unused =>
-            {
-                self.refuse(now, refusal, out);
+            CheckReply::Busy(refusal) | CheckReply::Look { refusal: Some(refusal), .. } => {
+                self.expectation = Expectation::Unknown;
+                out.push(Output::Refuse(refusal));
             }
             CheckReply::Look { look, .. } => self.receive_look(now, sent, &look, witness, out),
         }
     }
 
-    fn is_confirmed_by(&mut self, now: Instant, found: Option<&Value>, evictions: Option<u64>) -> bool {
-        let Expectation::Witness { value, evicted_keys, since } = &self.expectation else { return false };
-        if found != Some(value) || evictions != *evicted_keys {
+    /// If an answer waits for a verdict, the full look that is in flight delivers all.
+    fn deliver(&self, out: &mut Vec<Output>) {
+        if !self.verdicts.is_awaited() {
+            out.push(Output::Deliver);
+        }
+    }
+
+    fn is_confirmed_by(&mut self, now: Instant, found: Option<&Value>) -> bool {
+        let Expectation::Witness { value, since } = &self.expectation else { return false };
+        if found != Some(value) {
             self.expectation = Expectation::Unknown;
             return false;
         }
         now <= *since + LOOK_LASTS
-    }
-
-    fn refuse(&mut self, now: Instant, refusal: Refusal, out: &mut Vec<Output>) {
-        out.push(Output::Refuse(refusal));
-        self.expect(now, Expectation::Unknown, out);
     }
 
     fn receive_look(
@@ -159,34 +188,20 @@ impl Checks {
         witness: &mut WitnessCheck,
         out: &mut Vec<Output>,
     ) {
-        let verdict = witness.receive(now, look);
-        let expectation = match (look.replacement(verdict), &look.witness) {
+        self.expectation = match (look.replacement(witness.receive(now, look)), &look.witness) {
             (Some(replacement), _) if !sent.is_replacement => {
                 // The held votes do not count, but a refusal of the replacement would be the better error.
                 self.expectation = Expectation::Replacement;
-                return self.ask(
-                    now,
-                    Check::Look { replacement: Some(replacement), has_statistics: false },
-                    out,
-                );
+                return self.ask(now, Check::Look { replacement: Some(replacement), is_full: true }, out);
             }
-            (None, Some(witness)) if verdict == Verdict::Intact => {
-                let evicted_keys = look.server.evicted_keys.filter(|_| look.server.can_evict);
-                Expectation::Witness { value: witness.value.clone(), evicted_keys, since: sent.at }
-            }
-            (None, _) => Expectation::NoWitness,
-            // The server keeps losing keys. The next vote tries again.
-            (Some(_), _) => Expectation::Unknown,
+            (None, Some(witness)) => Expectation::Witness { value: witness.value.clone(), since: sent.at },
+            // The server keeps losing its ledger. The next vote tries again.
+            _ => Expectation::Unknown,
         };
-        out.push(Output::Deliver);
-        self.expect(now, expectation, out);
-    }
-
-    fn expect(&mut self, now: Instant, expectation: Expectation, out: &mut Vec<Output>) {
-        // The votes in flight have no check behind them, and will be held from now on.
-        if std::mem::replace(&mut self.expectation, expectation) == Expectation::NoWitness {
-            self.confirm_votes(now, out);
+        if !sent.is_full && self.verdicts.is_missing_in(look) {
+            self.ask_for_statistics(now, out);
         }
+        self.deliver(out);
     }
 }
 

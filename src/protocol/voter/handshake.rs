@@ -1,10 +1,11 @@
 //! The questions before a connection carries commands, so that `connect` knows how long the node must wait.
-//! An old master with an intact witness gets none.
+//! An old master with an intact witness and a verdict gets none.
 
-use super::facts::Promotion;
+use super::facts::{Missing, Promotion};
 use super::messages::{Check, CheckReply, Greeting, Output};
 use super::settings::Topology;
-use super::witness::{Verdict, WitnessCheck};
+use super::verdicts::Verdicts;
+use super::witness::WitnessCheck;
 use crate::protocol::time::Instant;
 
 #[derive(Clone, Debug, Hash)]
@@ -24,14 +25,15 @@ impl Handshake {
     ) -> Self {
         let (mut needs_look, mut needs_date) = (false, false);
         if let Some(look) = &greeting.look {
-            let verdict = witness.judge(now, look);
-            let replacement = look.replacement(verdict);
+            let replacement = look.replacement(witness.judge(now, look));
             let has_young_part =
                 [greeting.server.uptime, look.age()].into_iter().flatten().any(|age| witness.is_young(age));
             // Lets the wait of fenced locks run together with that of plain ones: see `marker.lua`.
             needs_date = (replacement.is_some() || has_young_part) && greeting.server.always_master;
-            needs_look = replacement.is_some() || verdict == Verdict::Intact && witness.could_skip_wait(look);
-            out.extend(needs_look.then_some(Output::Ask(Check::Look { replacement, has_statistics: true })));
+            let could_learn = witness.could_skip_wait(look) || look.unjudged().is_some();
+            needs_look =
+                replacement.is_some() || could_learn && greeting.server.missing != Some(Missing::Info);
+            out.extend(needs_look.then_some(Output::Ask(Check::Look { replacement, is_full: true })));
         }
         needs_date |=
             greeting.server.promoted().is_some() && witness.settings().topology != Topology::Sentinels;
@@ -40,12 +42,10 @@ impl Handshake {
     }
 
     /// If the server refuses the witness, the handshake has no look, and the first vote reports the refusal.
-    pub(super) fn receive_look(&mut self, reply: CheckReply) {
+    pub(super) fn receive_look(&mut self, reply: CheckReply, out: &mut Vec<Output>) {
         self.needs_look = false;
-        self.greeting.look = match reply {
-            CheckReply::Look { look, refusal: None, .. } => Some(look),
-            _ => None,
-        };
+        self.greeting.look = reply.into_look();
+        Verdicts::new(true, true).receive(self.greeting.look.as_ref(), out);
     }
 
     pub(super) fn receive_date(&mut self, promotion: Option<Promotion>) {

@@ -2,8 +2,9 @@
 
 use super::facts::{Promotion, Replication, ServerFacts};
 use super::witness::{Look, Replacement};
+use crate::protocol::ledger::{Doubt, Judgment};
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Refusal, Value};
+use crate::protocol::wire::{Key, Refusal, Value};
 
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -17,6 +18,9 @@ pub enum Input {
     CommandsReady,
     /// Commands were written that [need the witness](crate::protocol::wire::Command::needs_witness).
     VotesSent,
+    /// An answer that [rests on intact data](super::checks::rests_on_intact_data) has arrived, with a doubt
+    /// about the ledger of this key.
+    Doubted(Key, Doubt),
     /// The reply to the oldest [`Output::Ask`].
     Checked(CheckReply),
     /// The reply to [`Output::DateMaster`]. `None` if the server has refused it.
@@ -52,6 +56,10 @@ pub struct Greeting {
 pub enum Output {
     /// Write this check at once, behind all commands so far.
     Ask(Check),
+    /// Write this at once. Its reply does not matter: the next answer from that ledger shows a failure.
+    Store(Judgment),
+    /// Delete some ended shadows. This write also keeps the client's ledger from being evicted.
+    Sweep,
     /// Ask for how long clients have known this master. The first one that asks stores the time on the
     /// server.
     DateMaster,
@@ -68,23 +76,20 @@ pub enum Output {
 /// Commands about the [witness](super::witness).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Check {
-    /// Reads its value, and perhaps the number of evicted keys.
-    Quick { has_evictions: bool },
-    /// Reads its value, its age and `INFO`.
+    /// Reads its value.
+    Quick,
+    /// Reads the header of its ledger, and who the server is.
     Look {
         /// Written first.
-        replacement: Option<Box<Replacement>>,
-        /// Read last: a loss before the look is in the statistics, and a later one removes the witness.
-        has_statistics: bool,
+        replacement: Option<Replacement>,
+        /// Reads the statistics, too, and last: a loss before the look is in the statistics, and a later one removes the witness.
+        is_full: bool,
     },
 }
 
 #[derive(Clone, Debug, Hash)]
 pub enum CheckReply {
-    Quick {
-        witness: Option<Value>,
-        evicted_keys: Option<u64>,
-    },
+    Quick(Option<Value>),
     Look {
         look: Look,
         replication: Replication,
@@ -93,6 +98,16 @@ pub enum CheckReply {
     },
     /// The server refuses `INFO` for the moment.
     Busy(Refusal),
+}
+
+impl CheckReply {
+    /// Returns the look, unless the server has refused a part of it.
+    pub fn into_look(self) -> Option<Look> {
+        match self {
+            CheckReply::Look { look, refusal: None, .. } => Some(look),
+            _ => None,
+        }
+    }
 }
 
 /// Why a client leaves its server.

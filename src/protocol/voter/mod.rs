@@ -10,15 +10,16 @@
 //! | `settings.rs`, `facts.rs`, `messages.rs` | what the client wants, what a server reports, inputs and outputs |
 //! | `wait.rs`, `readiness.rs` | the result: from when which answers count, and why |
 //! | `restart.rs` | judges the process after each connect |
-//! | `witness.rs` | judges the key that shows the losses of a running process |
-//! | `handshake.rs`, `checks.rs` | when that key is read and written: after a connect, and behind votes |
+//! | `witness.rs` | judges the value that shows the losses of a running process |
+//! | `verdicts.rs` | judges the ledgers that have no verdict |
+//! | `handshake.rs`, `checks.rs` | when the witness is read and written: after a connect, and behind votes |
 //! | `successor.rs`, `takeover.rs` | when clients leave a former master, and what its successor waits for |
 //! | `model.rs` | the server's side, without Redis |
 
 use std::sync::Arc;
 
 use self::checks::{Checks, rests_on_intact_data};
-use self::facts::{Replication, ServerFacts};
+use self::facts::{Missing, Replication, ServerFacts};
 use self::handshake::Handshake;
 use self::messages::{CheckReply, Departure, Greeting, Input, Output};
 use self::readiness::Readiness;
@@ -26,9 +27,11 @@ use self::restart::RestartCheck;
 use self::settings::{Topology, VoterSettings};
 use self::successor::{Probes, SharedHistories};
 use self::takeover::{FirstMet, Takeover};
+use self::verdicts::Verdicts;
 use self::witness::Look;
+use crate::protocol::ledger::{Doubt, Verdict};
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Answer, Command};
+use crate::protocol::wire::{Answer, Command, NodeAnswer};
 
 pub mod checks;
 pub mod facts;
@@ -40,6 +43,7 @@ pub mod restart;
 pub mod settings;
 pub mod successor;
 pub mod takeover;
+mod verdicts;
 pub mod wait;
 pub mod witness;
 
@@ -93,10 +97,13 @@ impl Voter {
                 self.readiness.after_restart = self.restart_check.admit(now, &server, None);
             }
             (Input::Disconnected, _) => self.connection = Connection::Closed,
-            (Input::Checked(reply), Connection::Opening(handshake)) => handshake.receive_look(reply),
+            (Input::Checked(reply), Connection::Opening(handshake)) => handshake.receive_look(reply, out),
             (Input::Dated(promotion), Connection::Opening(handshake)) => handshake.receive_date(promotion),
             (Input::CommandsReady, Connection::Open(open)) => open.probes.before_commands(now, out),
             (Input::VotesSent, Connection::Open(open)) => open.checks.confirm_votes(now, out),
+            (Input::Doubted(key, doubt), Connection::Open(open)) => {
+                open.checks.want_verdict(now, &key, doubt, out);
+            }
             (Input::Checked(reply), Connection::Open(open)) => {
                 if let CheckReply::Look { look, replication, .. } = &reply {
                     if let Some(departure) = open.contradiction_in(look, replication) {
@@ -141,10 +148,12 @@ impl Voter {
             self.readiness.witness.receive(now, look);
         }
         self.histories.forget_if_promoted(&server);
+        let can_judge = settings.is_protected() && server.missing != Some(Missing::Info);
+        let verdicts = Verdicts::new(can_judge, settings.uses_witness());
         let mut open = OpenConnection {
             run_id: server.run_id,
             replication: Replication::default(),
-            checks: Checks::new(now, settings.uses_witness()),
+            checks: Checks::new(now, settings.uses_witness(), verdicts),
             probes: Probes::new(opened_at, settings.quorum_timeout),
         };
         open.learn(&server.replication, &mut self.histories, &settings);
@@ -179,6 +188,23 @@ impl Voter {
             && rests_on_intact_data(command, answer)
     }
 
+    /// Marks an answer that the age of its ledger does not cover. It has arrived by `now`, was
+    /// [reported](Input::Doubted), and is no longer held.
+    pub fn weigh(&self, now: Instant, command: &Command, answer: NodeAnswer, doubt: Doubt) -> NodeAnswer {
+        let settings = self.readiness.settings();
+        let is_clean = matches!(&self.connection, Connection::Open(open) if open.checks.verdict(doubt) == Verdict::Clean);
+        if is_clean || !settings.is_protected() {
+            return answer;
+        }
+        match command.key().record_window() {
+            None => answer.counting_from(now, now + settings.wait_of_ledger(doubt.age)),
+            Some(window) => match window.is_covered_from(now, doubt.age) {
+                Some(until) => NodeAnswer { reply: Answer::MayBeEvicted { until }, ..answer },
+                None => answer,
+            },
+        }
+    }
+
     /// Attempts to connect can run side by side, each with a copy of the voter. Keeps what a failed one has
     /// learned.
     pub fn learn_from_failed(&mut self, copy: Voter) {
@@ -194,7 +220,7 @@ impl Voter {
 impl OpenConnection {
     /// Returns why the server is no longer that of the handshake.
     fn contradiction_in(&self, look: &Look, replication: &Replication) -> Option<Departure> {
-        if self.run_id.is_some() && look.server.run_id != self.run_id {
+        if self.run_id.is_some() && look.run_id != self.run_id {
             return Some(Departure::OtherProcess);
         }
         // Redis keeps connections open through `REPLICAOF`. If a healthy master takes a new id, it has no

@@ -10,7 +10,7 @@ use super::witness::WitnessCheck;
 use crate::protocol::fencing::marker::VoteCheck;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::time::{Drift, Instant, Ttl};
-use crate::protocol::wire::{Answer, Command, NodeAnswer, NodeIndex, Refusal};
+use crate::protocol::wire::{Command, NodeAnswer, NodeIndex, Refusal};
 
 /// What a client wants from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,8 +25,6 @@ pub enum Use {
     Plain,
     /// A vote for a fenced lock. The node also checks its [marker](crate::protocol::fencing::marker).
     Fenced,
-    /// A missing record, as proof that none was written within this time.
-    Record(Duration),
     /// A missing marker, as proof that no fenced lock was granted in its namespace.
     NewNamespace,
 }
@@ -81,7 +79,6 @@ impl Readiness {
             Use::Read => self.after_restart,
             Use::Plain => self.after_restart.or_later(of_witness(waits.plain)),
             Use::Fenced => of_witness(waits.fenced),
-            Use::Record(span) => of_witness(waits.records_from(span)),
             // `DEL` can make a used namespace look new.
             Use::NewNamespace if self.settings().is_protected() && !self.has_never_lost_data => {
                 Wait { from: Instant::NEVER, cause: WaitCause::Unknown }
@@ -112,30 +109,18 @@ impl Readiness {
     /// is also true if the answer arrives later. Meanwhile, the node may have restarted again, with an old
     /// copy of a lost key, whose holder may have [renewed it](crate::protocol::claim::held).
     pub fn judge(&self, command: &Command, sent_at: Instant, answer: NodeAnswer) -> NodeAnswer {
-        let counts_for = |purpose, reply| NodeAnswer::new(reply, sent_at, self.for_use(purpose).from);
         let is_vote = command.asks_for_vote();
-        match (answer.reply, command.vote_check()) {
+        let purpose = match command.vote_check() {
             // If a release finds the key, the key existed until now. It does not matter what other locks the
             // node has lost.
-            (reply, _) if matches!(command, Command::Release { .. }) => reply.into(),
-            (reply, VoteCheck::ByClient) if is_vote || command.key().is_witnessed() => {
-                counts_for(Use::Plain, reply)
-            }
-            (reply, VoteCheck::ByClient) => {
-                let reply = match command.key().record_span().map(|span| self.for_use(Use::Record(span))) {
-                    Some(wait) if reply == Answer::Seen(None) && sent_at < wait.from => {
-                        Answer::MayBeEvicted { until: wait.from }
-                    }
-                    _ => reply,
-                };
-                counts_for(Use::Read, reply)
-            }
+            _ if matches!(command, Command::Release { .. }) => return answer.reply.into(),
+            VoteCheck::ByClient if is_vote || command.key().is_witnessed() => Use::Plain,
+            VoteCheck::ByClient => Use::Read,
             // The node has decided itself whether it has restarted.
-            (reply, VoteCheck::ByMarker(_)) if is_vote && answer.votes_from.is_none() => {
-                counts_for(Use::Fenced, reply)
-            }
-            (reply, VoteCheck::ByMarker(_)) => NodeAnswer { reply, ..answer },
-        }
+            VoteCheck::ByMarker(_) if is_vote => Use::Fenced,
+            VoteCheck::ByMarker(_) => return answer,
+        };
+        answer.counting_from(sent_at, self.for_use(purpose).from)
     }
 
     /// Returns what holds for the answers behind which the server has refused the witness. None is a vote,

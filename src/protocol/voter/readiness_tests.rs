@@ -1,8 +1,8 @@
 use super::*;
 use crate::protocol::fencing::marker::{Nonce, SharedConfig};
 use crate::protocol::fencing::token::FencingToken;
-use crate::protocol::voter::witness::{Look, ServerState};
-use crate::protocol::wire::{Intent, Key, Usage, Value};
+use crate::protocol::voter::witness::Look;
+use crate::protocol::wire::{Answer, Intent, Key, Usage, Value};
 
 const TTL: Ttl = Ttl::from_millis(10_000);
 /// [`TTL`] and its drift allowance.
@@ -23,9 +23,7 @@ fn restarted(protection: RestartProtection, votes_from: u64) -> Readiness {
 /// A server that no client had used until `first_used`.
 fn new_server(votes_from: u64, first_used: u64) -> Readiness {
     let mut node = restarted(RestartProtection::Strict, votes_from);
-    let server = ServerState { database: 0, run_id: None, evicted_keys: Some(0), can_evict: false };
-    node.witness
-        .receive(at(first_used), &Look { witness: None, server, lossless_uptime: Some(Duration::ZERO) });
+    node.witness.receive(at(first_used), &Look { lossless_uptime: Some(Duration::ZERO), ..Look::default() });
     node
 }
 
@@ -59,9 +57,7 @@ fn young_witness_holds_back_each_kind_of_vote_but_no_read() {
     // The statistics shorten only the wait of plain locks.
     let settings = VoterSettings { is_durable: true, ..*unconnected(RestartProtection::Strict).settings() };
     let mut node = Readiness { after_restart: Wait::default(), ..Readiness::new(settings) };
-    let server = ServerState { database: 0, run_id: None, evicted_keys: Some(0), can_evict: false };
-    node.witness
-        .receive(at(0), &Look { witness: None, server, lossless_uptime: Some(Duration::from_secs(2)) });
+    node.witness.receive(at(0), &Look { lossless_uptime: Some(Duration::from_secs(2)), ..Look::default() });
     let (plain, fenced) = (Some(at(WAIT - 988)), Some(at(WAIT)));
     for (command, reply, votes_from) in [
         (acquire(key.clone()), Answer::Granted, plain),

@@ -10,14 +10,15 @@ use crate::protocol::time::{Drift, Ttl};
 #[non_exhaustive]
 pub enum RestartProtection {
     /// A node votes only if it has lost no data within [`max_ttl`](crate::RedlockBuilder::max_ttl): in a
-    /// restart, a failover or a flush, or by eviction. So the first lock on a server that has just started
+    /// restart, a failover or a flush, or by the eviction of its ledger. So the first lock on a server that has just started
     /// takes about `max_ttl`, as does the first fenced lock in a namespace. The
     /// [manual](crate::guide::servers#waits-after-a-start) lists the waits, and the
     /// [losses that stay undetected](crate::guide::servers#flushes-and-evictions).
     #[default]
     Strict,
     /// For test servers only: a node votes for plain locks at once, and a new or flushed namespace needs no
-    /// wait for fenced ones. **A restart, a flush or an eviction can then give two holders.**
+    /// wait for fenced ones. **A restart, a flush or the eviction of a ledger can then give two holders, or
+    /// repeat a job.**
     Off,
 }
 
@@ -40,9 +41,7 @@ pub struct VoterSettings {
     pub topology: Topology,
     /// The operator guarantees that the node loses no data in a restart.
     pub is_durable: bool,
-    /// No witness is used on a server that can evict. There, the witness would be evicted, too.
-    pub allows_eviction: bool,
-    /// The client acquires no locks, so it writes no witness, and needs none.
+    /// The client acquires no locks, so it writes no witness and no verdict, and needs no witness.
     pub is_read_only: bool,
 }
 
@@ -56,7 +55,6 @@ impl VoterSettings {
             quorum_timeout: max_ttl.as_duration() / 4,
             topology: Topology::FixedAddress,
             is_durable: false,
-            allows_eviction: false,
             is_read_only: false,
         }
     }
@@ -76,6 +74,15 @@ impl VoterSettings {
         match self.protection {
             RestartProtection::Strict => self.max_ttl.as_duration() + self.drift.allowance(self.max_ttl),
             RestartProtection::Off => Duration::ZERO,
+        }
+    }
+
+    /// Returns how long a ledger that is not clean, and has this age, still gives no votes. All keys that
+    /// an earlier one has shadowed expire within `max_ttl` on the same clock, and no holder outlasts its key.
+    pub fn wait_of_ledger(&self, age: Duration) -> Duration {
+        match self.max_ttl.as_duration().saturating_sub(age) {
+            Duration::ZERO => Duration::ZERO,
+            left => left + self.drift.allowance(Ttl::from_duration(left)),
         }
     }
 

@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use super::facts::Promotion;
 use super::messages::Check;
-use super::model::{ServerModel, Statistics};
+use super::model::{Policy, ServerModel, Statistics};
 use super::readiness::Use;
 use super::settings::RestartProtection;
 use super::wait::{Loss, WaitCause};
+use super::witness::Replacement;
 use super::*;
+use crate::protocol::ledger::{Judgment, LedgerId, RecordWindow};
 use crate::protocol::store::Store;
 use crate::protocol::time::{Drift, Ttl};
-use crate::protocol::wire::{Key, LeaseId, Refusal, Value};
+use crate::protocol::wire::{Key, LeaseId, Refusal, Usage, Value};
 
 /// `max_ttl` of 10 s, and its drift allowance.
 const WAIT: u64 = 10_102;
@@ -19,8 +21,9 @@ const LEFT_WITHIN: u64 = 5_000;
 /// The time of the server when that of the client is 0.
 const SERVER_AGE: Duration = Duration::from_secs(3_600);
 
-const LOOK: Output = Output::Ask(Check::Look { replacement: None, has_statistics: false });
-const QUICK: Output = Output::Ask(Check::Quick { has_evictions: true });
+const LOOK: Output = Output::Ask(Check::Look { replacement: None, is_full: false });
+const FULL_LOOK: Output = Output::Ask(Check::Look { replacement: None, is_full: true });
+const QUICK: Output = Output::Ask(Check::Quick);
 
 fn at(millis: u64) -> Instant {
     Instant::from_nanos(millis * 1_000_000)
@@ -53,7 +56,7 @@ fn promoted(run_id: &str, history: &str, former_history: &str) -> ServerFacts {
     ServerFacts { always_master: false, has_never_replicated: false, ..server }
 }
 
-/// A voter, and a server with an old witness.
+/// A voter, and a server with an old witness in a clean ledger. It can evict all keys.
 struct Stage {
     voter: Voter,
     server: ServerFacts,
@@ -68,8 +71,9 @@ impl Stage {
     fn new(settings: VoterSettings, server: ServerFacts) -> Stage {
         let (voter, store, statistics) = (Voter::new(settings), Store::default(), Statistics::default());
         let mut stage = Stage { voter, server, store, statistics, date: None, witnesses: 0 };
-        let witness = stage.model(0).look().new_witness(LeaseId(0));
-        stage.store.write_witness(Instant::default(), "", witness);
+        let mut model = stage.model(0);
+        model.replace(Replacement { database: 0, overwrites: true }, LeaseId(0), Instant::default());
+        model.declare_clean(b"");
         stage
     }
 
@@ -81,7 +85,8 @@ impl Stage {
 
     fn model(&mut self, now: u64) -> ServerModel<'_> {
         let (facts, statistics) = (self.server.clone(), self.statistics);
-        ServerModel { store: &mut self.store, namespace: "", time: at(now) + SERVER_AGE, facts, statistics }
+        let (time, policy) = (at(now) + SERVER_AGE, Policy::AllKeys);
+        ServerModel { store: &mut self.store, namespace: "", time, facts, statistics, policy }
     }
 
     fn tell(&mut self, now: u64, input: Input) -> Vec<Output> {
@@ -96,7 +101,7 @@ impl Stage {
         if let Check::Look { replacement: Some(replacement), .. } = check {
             self.witnesses += 1;
             let id = LeaseId(self.witnesses);
-            self.model(now).replace(replacement, id, at(now) + SERVER_AGE);
+            self.model(now).replace(*replacement, id, at(now) + SERVER_AGE);
         }
         let reply = self.model(now).read(check);
         self.tell(now, Input::Checked(reply))
@@ -111,6 +116,16 @@ impl Stage {
             let question = out.remove(next);
             out.extend(self.answer(now, &question));
         }
+        self.store_verdicts(now, out)
+    }
+
+    /// Lets the server execute each [`Output::Store`]. Returns the other outputs.
+    fn store_verdicts(&mut self, now: u64, mut out: Vec<Output>) -> Vec<Output> {
+        out.retain(|output| {
+            let Output::Store(judgment) = output else { return true };
+            self.model(now).store_verdict(judgment);
+            false
+        });
         out
     }
 
@@ -147,10 +162,31 @@ impl Stage {
         (self.store, self.statistics.was_flushed) = (Store::default(), true);
     }
 
-    fn holds_votes(&self) -> bool {
-        let (key, value) = (Key::of_lock("", b"k"), Value::from_wire(b"v"));
-        self.voter.must_hold(&Command::Acquire { key, value, ttl: Ttl::ZERO }, &Answer::Granted)
+    fn evict_ledger(&mut self, namespace: &str) {
+        self.store.evict_ledger(namespace.as_bytes());
+        self.statistics.evicted_keys += 1;
     }
+
+    fn verdict(&self, namespace: &str) -> Option<Verdict> {
+        self.store.header(namespace.as_bytes())?.verdict
+    }
+
+    /// Lets the server grant a lock in the namespace `other`, whose ledger must not be clean.
+    fn grant(&mut self, now: u64) -> Doubt {
+        self.model(now).date(&acquire(), &Answer::Granted).expect("a doubt")
+    }
+
+    fn counts(&self, now: u64, doubt: Doubt) -> bool {
+        !self.voter.weigh(at(now), &acquire(), Answer::Granted.into(), doubt).is_not_a_vote()
+    }
+}
+
+fn acquire() -> Command {
+    Command::Acquire { key: Key::of_lock("other", b"k"), value: Value::from_wire(b"v"), ttl: Ttl::ZERO }
+}
+
+fn doubted(doubt: Doubt) -> Input {
+    Input::Doubted(acquire().key().clone(), doubt)
 }
 
 fn dated(age: u64) -> Option<Promotion> {
@@ -190,19 +226,18 @@ fn slow_connection_gets_no_quick_check() {
 /// Guarantee: Restart protection
 #[test]
 fn loss_behind_a_quick_check_delivers_nothing_before_its_wait_has_begun() {
-    let losses: [(fn(&mut Stage), _); 2] =
-        [(Stage::flush, Loss::Flush), (|stage| stage.statistics.evicted_keys = 1, Loss::Eviction)];
-    for (lose, cause) in losses {
+    let losses: [fn(&mut Stage); 2] = [Stage::flush, |stage| stage.evict_ledger("")];
+    for lose in losses {
         let mut stage = Stage::connected(master("a", "r"));
         stage.play(100, Input::VotesSent);
         lose(&mut stage);
         assert_eq!(stage.tell(101, Input::VotesSent), [QUICK]);
         assert_eq!(stage.answer(101, &QUICK), [LOOK]);
         let replace = stage.answer(102, &LOOK).remove(0);
-        assert_eq!(stage.answer(103, &replace), [Output::Deliver]);
+        assert!(matches!(stage.answer(103, &replace)[..], [Output::Store(_), Output::Deliver]));
         for purpose in [Use::Plain, Use::Fenced] {
             let wait = stage.voter.readiness().for_use(purpose);
-            assert_eq!((wait.from, wait.cause), (at(103 + WAIT), WaitCause::Witness(cause)));
+            assert_eq!((wait.from, wait.cause), (at(103 + WAIT), WaitCause::Witness(Loss::Seen)));
         }
     }
 }
@@ -214,7 +249,7 @@ fn look_before_the_replacement_asks_for_no_second_one() {
     assert_eq!([stage.tell(1, Input::VotesSent), stage.tell(2, Input::VotesSent)], [[LOOK], [LOOK]]);
     let replace = stage.answer(3, &LOOK).remove(0);
     assert_eq!(stage.answer(4, &LOOK), []);
-    assert_eq!(stage.answer(5, &replace), [Output::Deliver]);
+    assert!(matches!(stage.answer(5, &replace)[..], [Output::Store(_), Output::Deliver]));
 }
 
 #[test]
@@ -253,20 +288,12 @@ fn refused_witness_refuses_the_held_votes() {
     assert_eq!(stage.tell(3, Input::VotesSent), [LOOK]);
 }
 
-/// A vote that was sent without a check would otherwise be held until the next regular look.
 #[test]
-fn server_that_stops_evicting_gets_a_check_for_the_votes_in_flight() {
-    let mut stage = Stage::new(VoterSettings { allows_eviction: true, ..settings() }, master("a", "r"));
-    stage.connect(0);
-    stage.play(1, Input::VotesSent);
-    assert_eq!(stage.tell(5_000, Input::Tick { holds_locks: false }), [LOOK]);
-    assert_eq!((stage.tell(5_001, Input::VotesSent), stage.holds_votes()), (vec![], false));
-
-    let mut look = stage.model(5_002).look();
-    look.server.can_evict = false;
-    let reply = CheckReply::Look { look, replication: stage.server.replication.clone(), refusal: None };
-    let out = stage.tell(5_002, Input::Checked(reply));
-    assert!(matches!(out[..], [Output::Deliver, Output::Ask(_)]) && stage.holds_votes(), "{out:?}");
+fn evicted_keys_cost_no_wait_while_the_ledger_stays() {
+    let mut stage = Stage::connected(master("a", "r"));
+    stage.statistics.evicted_keys = 1;
+    assert_eq!(stage.play(100, Input::VotesSent), [Output::Deliver]);
+    assert_eq!([stage.from(Use::Plain), stage.from(Use::Fenced)], [at(0); 2]);
 }
 
 /// Guarantee: Restart protection
@@ -285,6 +312,113 @@ fn successor_of_an_unfit_server_waits_in_full() {
     stage.tell(0, Input::Unfit(master("a", "r")));
     stage.connect(50_000);
     assert_eq!(stage.from(Use::Plain), at(50_000 + WAIT));
+}
+
+// ── verdicts ───────────────────────────────────────────────────────────────────────────────────────────────
+
+/// Guarantee: Restart protection
+#[test]
+fn ledger_is_judged_only_by_a_full_look_behind_its_answer() {
+    let mut stage = Stage::connected(master("a", "r"));
+    let first = stage.grant(1);
+    assert_eq!(stage.play(1, doubted(first)), [Output::Deliver]);
+    assert_eq!((stage.verdict("other"), stage.counts(1, first)), (Some(Verdict::Clean), true));
+
+    stage.evict_ledger("other");
+    assert_eq!(stage.tell(100, Input::VotesSent), [LOOK]);
+    let second = stage.grant(100);
+    assert_eq!(stage.tell(100, doubted(second)), [FULL_LOOK], "the earlier statistics miss the eviction");
+    assert_eq!(stage.tell(100, doubted(second)), [], "the look in flight is behind this answer, too");
+    assert_eq!(stage.answer(101, &LOOK), []);
+    let (namespace, ledger) = (Some(acquire().key().clone()), second.id.expect("the vote has begun it"));
+    let judgment = Judgment { namespace, ledger, verdict: Verdict::Unclean };
+    assert_eq!(stage.answer(102, &FULL_LOOK), [Output::Store(judgment), Output::Deliver]);
+    assert!(!stage.counts(102, second));
+}
+
+#[test]
+fn new_client_judges_its_own_ledger_in_the_handshake() {
+    for (evicted_keys, verdict) in [(0, Verdict::Clean), (1, Verdict::Unclean)] {
+        let mut stage = Stage::new(settings(), master("a", "r"));
+        (stage.store, stage.statistics.evicted_keys) = (Store::default(), evicted_keys);
+        stage.connect(0);
+        assert_eq!(stage.verdict(""), Some(verdict));
+    }
+}
+
+#[test]
+fn client_without_info_or_protection_stores_no_verdict_and_takes_the_ledger_as_clean() {
+    let without_info = ServerFacts { missing: Some(Missing::Info), ..ServerFacts::default() };
+    let off = VoterSettings { protection: RestartProtection::Off, ..settings() };
+    for (settings, server) in [(settings(), without_info), (off, master("a", "r"))] {
+        let mut stage = Stage::new(settings, server);
+        stage.connect(0);
+        stage.evict_ledger("other");
+        let doubt = stage.grant(1);
+        assert_eq!(stage.tell(1, doubted(doubt)), []);
+        assert!(stage.counts(1, doubt));
+        // Only `off` also ignores the verdict of another client.
+        assert_eq!(stage.counts(1, Doubt { is_judged: true, ..doubt }), !settings.is_protected());
+    }
+}
+
+#[test]
+fn read_only_client_judges_but_stores_no_verdict() {
+    let mut stage = Stage::new(VoterSettings { is_read_only: true, ..settings() }, master("a", "r"));
+    stage.connect(0);
+    stage.evict_ledger("other");
+    let doubt = stage.grant(1);
+    assert_eq!(stage.tell(1, doubted(doubt)), [FULL_LOOK]);
+    assert!(stage.voter.must_hold(&acquire(), &Answer::Granted));
+    assert_eq!(stage.answer(2, &FULL_LOOK), [Output::Deliver]);
+    assert!(!stage.counts(2, doubt));
+}
+
+/// Guarantee: One run of a job
+#[test]
+fn stored_verdict_survives_a_reset_of_the_statistics_and_a_late_judgment() {
+    let mut stage = Stage::connected(master("a", "r"));
+    stage.evict_ledger("other");
+    let doubt = stage.grant(1);
+    stage.play(1, doubted(doubt));
+    (stage.server, stage.statistics) = (master("b", "s"), Statistics::default());
+    stage.connect(2);
+    let doubt = stage.grant(3);
+    assert_eq!((stage.tell(3, doubted(doubt)), stage.counts(3, doubt)), (vec![], false));
+
+    let (namespace, ledger) = (Some(acquire().key().clone()), doubt.id.expect("a vote has begun it"));
+    let late = Judgment { namespace, ledger, verdict: Verdict::Clean };
+    stage.model(4).store_verdict(&late);
+    assert_eq!(stage.verdict("other"), Some(Verdict::Unclean));
+    stage.evict_ledger("other");
+    stage.grant(5);
+    stage.model(5).store_verdict(&late);
+    assert_eq!(stage.verdict("other"), None, "it was meant for the former ledger");
+}
+
+fn unclean(age: u64) -> Doubt {
+    Doubt { age: Duration::from_millis(age), id: Some(LedgerId(1)), is_judged: true }
+}
+
+/// Guarantee: Restart protection
+#[test]
+fn vote_of_an_unclean_ledger_counts_from_the_age_of_max_ttl() {
+    let voter = Stage::connected(master("a", "r")).voter;
+    for (age, votes_from) in [(0, Some(500 + WAIT)), (9_000, Some(500 + 1_012)), (10_000, None)] {
+        let answer = voter.weigh(at(500), &acquire(), Answer::Granted.into(), unclean(age));
+        assert_eq!(answer, NodeAnswer { reply: Answer::Granted, votes_from: votes_from.map(at) }, "{age} ms");
+    }
+}
+
+/// Guarantee: One run of a job
+#[test]
+fn missing_record_of_an_unclean_ledger_counts_only_if_that_covers_its_window() {
+    let voter = Stage::connected(master("a", "r")).voter;
+    let window = RecordWindow { called_at: at(500), length: Duration::from_secs(60) };
+    let read = Command::Inspect { key: acquire().key().with(Usage::Record { window, adopts: true }) };
+    for (age, reply) in [(59_000, Answer::MayBeEvicted { until: at(1_500) }), (60_000, Answer::Seen(None))] {
+        assert_eq!(voter.weigh(at(500), &read, Answer::Seen(None).into(), unclean(age)), reply.into());
+    }
 }
 
 // ── promoted masters ───────────────────────────────────────────────────────────────────────────────────────

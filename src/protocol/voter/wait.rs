@@ -36,6 +36,8 @@ pub enum WaitCause {
     Restarted(Duration),
     /// The [witness](super::witness) is young.
     Witness(Loss),
+    /// The [ledger](crate::protocol::ledger) is young, and not clean. Each answer says so itself.
+    EvictedLedger,
 }
 
 /// Why a witness is young.
@@ -43,17 +45,20 @@ pub enum WaitCause {
 pub enum Loss {
     /// The first one that this client sees. This is normal in a new namespace.
     Unknown,
-    Flush,
-    Eviction,
+    /// A flush, or the eviction of the ledger.
+    Seen,
 }
-
-/// Both ways to use a server that evicts.
-pub const EVICTION_REMEDIES: &str = "set maxmemory-policy to noeviction, or set allow_eviction in the client and accept two holders and repeated jobs";
 
 impl Wait {
     /// Returns the wait that ends later, or `self` if they end together.
     pub fn or_later(self, other: Wait) -> Wait {
         if other.from > self.from { other } else { self }
+    }
+
+    /// Returns why an answer counts only from `votes_from`. If that is well after this wait, the cause is its
+    /// ledger.
+    pub fn cause_until(self, votes_from: Instant) -> WaitCause {
+        if votes_from > self.from + Duration::from_secs(1) { WaitCause::EvictedLedger } else { self.cause }
     }
 
     /// Returns whether this is nothing new after `earlier`. A server without an identity waits after each
@@ -97,9 +102,9 @@ impl fmt::Display for WaitCause {
             OtherServer => f.write_str("not the same server as before"),
             Started(uptime) => write!(f, "started {} s before this client connected", uptime.as_secs()),
             Restarted(uptime) => write!(f, "restarted {} s before this client connected", uptime.as_secs()),
-            Witness(Loss::Unknown) => f.write_str("has no old witness key: the namespace is new, or was flushed"),
-            Witness(Loss::Flush) => f.write_str("has lost its witness key, for example in a FLUSHDB"),
-            Witness(Loss::Eviction) => write!(f, "has evicted keys: {EVICTION_REMEDIES}"),
+            Witness(Loss::Unknown) => f.write_str("has no old ledger: the namespace is new, or has lost its data"),
+            Witness(Loss::Seen) => f.write_str("has lost its ledger, in a flush or by eviction"),
+            EvictedLedger => f.write_str("has no old ledger, and may have evicted one"),
         }
     }
 }

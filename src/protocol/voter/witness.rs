@@ -1,13 +1,14 @@
-//! Detects that a running node has lost keys: in a flush, by eviction, or in a restart that a proxy hides.
+//! Detects that a running node has lost keys: in a flush, by the eviction of the client's ledger, or in a restart
+//! that a proxy hides.
 //!
-//! The *witness* is one key on each node. Its value has a *stamp*, which names the database and the number
-//! of evicted keys, and a random part. Its remaining time gives its age. A client that finds it missing, or
-//! finds another stamp, writes a new one. It reads the stamp before it writes, so **a node whose witness has
-//! the present stamp has lost no key since the witness was written.** The node votes when that was `max_ttl`
-//! ago.
+//! The *witness* is a value in the header of the [ledger](crate::protocol::ledger) of the client's own namespace.
+//! It has a *stamp*, which names the database, and a random part. Its age is that of the ledger. A client that
+//! finds it missing, or finds another stamp, writes a new one, and the ledger begins again. So **a database whose
+//! witness has the right stamp was not emptied since the witness was written.** The node votes when that was
+//! `max_ttl` ago.
 //!
-//! A client reads the witness *behind* each vote, on the same connection. A read before the vote would not
-//! do, because Redis evicts right before it executes a command.
+//! A client reads the witness *behind* each vote, on the same connection. A read before the vote would miss a
+//! loss between the two.
 //!
 //! # First use
 //!
@@ -21,12 +22,9 @@ use std::time::Duration;
 
 use super::settings::{Topology, VoterSettings};
 use super::wait::Loss;
+use crate::protocol::ledger::{Doubt, LedgerId, Verdict};
 use crate::protocol::time::{Drift, Instant, Ttl};
 use crate::protocol::wire::{LeaseId, Value};
-
-/// The time for which a witness is written. Part of the data format: the age is this minus the remaining
-/// time.
-pub const WITNESS_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 
 /// How often a connected client looks at the witness, even without votes. Otherwise, the wait after a loss
 /// would begin only with the next attempt, and fail it.
@@ -35,135 +33,84 @@ pub const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Two clients can replace a witness at almost the same time, and their replies take different times.
 const MAX_ERROR_OF_AGE: Duration = Duration::from_secs(1);
 
-/// Precedes the seconds for which earlier witnesses have excluded an eviction. Part of the data format.
-const SINCE_EVICTION: char = '+';
-
-/// What a server reports about itself. A field that it does not report turns off only its own check.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ServerState {
-    /// The database of the connection. `SWAPDB` can bring the intact witness of another one.
-    pub database: i64,
-    pub run_id: Option<Arc<str>>,
-    pub evicted_keys: Option<u64>,
-    /// `false` only if the settings of the server exclude eviction.
-    pub can_evict: bool,
-}
-
-impl ServerState {
-    /// Returns the value of a witness that replaces none.
-    pub fn new_witness(&self, id: LeaseId) -> Value {
-        Value::from_wire(format!("{}{id}", self.stamp()).as_bytes())
-    }
-
-    /// Part of the data format. A client without `INFO` accepts each stamp of its database.
-    fn stamp(&self) -> String {
-        let ServerState { database, run_id, .. } = self;
-        match self.evicted_keys {
-            None => format!("{database} "),
-            // Without the process, so that the witness survives a restart with data, and a failover.
-            Some(0) => format!("{database} 0 "),
-            // Another process can reach the same number.
-            Some(count) => format!("{database} {count}@{} ", run_id.as_deref().unwrap_or_default()),
-        }
-    }
-
-    fn has_evicted(&self) -> bool {
-        self.can_evict && self.evicted_keys.is_some_and(|count| count > 0)
-    }
-}
-
-/// The key, as a client has read it.
+/// The witness, as a client has read it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Witness {
     pub value: Value,
-    /// On the clock of the node. `None` if its remaining time is not that of a witness.
+    /// On the clock of the node. `None` if its ledger has no beginning, or one in the future.
     pub age: Option<Duration>,
 }
 
-impl Witness {
-    /// Returns the time since the last eviction that was noticed, if there was one.
-    fn since_eviction(&self) -> Option<Duration> {
-        let value = str::from_utf8(self.value.as_bytes()).ok()?;
-        let earlier: u32 = match value.rsplit_once(SINCE_EVICTION) {
-            Some((_, seconds)) => seconds.parse().ok()?,
-            None => value.contains('@').then_some(0)?,
-        };
-        Some(self.age? + Duration::from_secs(earlier.into()))
-    }
-}
-
 /// What a client has read from a node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Look {
     pub witness: Option<Witness>,
-    pub server: ServerState,
+    /// About the ledger of the witness.
+    pub doubt: Option<Doubt>,
+    /// The database of the connection. `SWAPDB` can bring the intact witness of another one.
+    pub database: i64,
+    pub run_id: Option<Arc<str>>,
     /// The uptime, if the statistics were read behind the witness, and show no sign of a loss.
     pub lossless_uptime: Option<Duration>,
+    /// The verdict for a ledger that has none, if the statistics were read.
+    pub present_verdict: Option<Verdict>,
 }
 
 impl Look {
-    /// Returns the age of the witness, if it has the present stamp.
+    /// Returns the age of the witness, if it has the right stamp.
     pub fn age(&self) -> Option<Duration> {
         let Witness { value, age } = self.witness.as_ref()?;
-        age.filter(|_| value.as_bytes().starts_with(self.server.stamp().as_bytes()))
+        age.filter(|_| value.as_bytes().starts_with(stamp(self.database).as_bytes()))
     }
 
-    /// Returns the value that replaces the witness.
-    pub fn new_witness(&self, id: LeaseId) -> Value {
-        let new = self.server.new_witness(id);
-        let Some(time) = self.since_forgotten_eviction() else { return new };
-        Value::from_wire(&[new.as_bytes(), format!("{SINCE_EVICTION}{}", time.as_secs()).as_bytes()].concat())
+    /// Returns the ledger, if it has begun, and has no verdict.
+    pub(super) fn unjudged(&self) -> Option<LedgerId> {
+        self.doubt.filter(|doubt| !doubt.is_judged)?.id
     }
 
-    /// Returns what the client must write after this verdict.
-    pub(super) fn replacement(&self, verdict: Verdict) -> Option<Box<Replacement>> {
-        matches!(verdict, Verdict::Missing | Verdict::Outdated)
-            .then(|| Box::new(Replacement { found: self.clone(), overwrites: verdict == Verdict::Outdated }))
-    }
-
-    /// A restart or a failover resets the server's counter, but brings back no evicted record. So each
-    /// witness passes this time on to the next.
-    fn since_forgotten_eviction(&self) -> Option<Duration> {
-        self.witness.as_ref().filter(|_| self.server.evicted_keys == Some(0))?.since_eviction()
+    /// Returns what the client must write.
+    pub(super) fn replacement(&self, state: WitnessState) -> Option<Replacement> {
+        (state != WitnessState::Intact)
+            .then_some(Replacement { database: self.database, overwrites: state == WitnessState::Outdated })
     }
 }
 
-/// A witness that a client writes: the [new one](Look::new_witness) for what it has found.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// Part of the data format.
+fn stamp(database: i64) -> String {
+    format!("{database} ")
+}
+
+/// A witness that a client writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Replacement {
-    pub found: Look,
+    pub database: i64,
     /// `false` if the witness was missing, so that clients that start together see the same.
     pub overwrites: bool,
 }
 
+impl Replacement {
+    pub fn value(self, id: LeaseId) -> Value {
+        Value::from_wire(format!("{}{id}", stamp(self.database)).as_bytes())
+    }
+}
+
 /// What a client does after a [`Look`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
-    /// Nothing. Later votes count while the value and the [`ServerState`] stay the same.
+pub enum WitnessState {
+    /// Nothing. Later votes count while the value and the server stay the same.
     Intact,
     /// It writes a witness, unless another client is faster.
     Missing,
     /// It overwrites the witness.
     Outdated,
-    /// Nothing: the client accepts the losses of this node.
-    Unused,
 }
 
 /// Which answers of a node the witness lets count. They count if their command was sent at the given time or
-/// later, and a look behind the command was [intact](Verdict::Intact).
+/// later, and a look behind the command was [intact](WitnessState::Intact).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WitnessWaits {
     pub plain: Instant,
     pub fenced: Instant,
-    /// Set if the node may have evicted the records of jobs before its witness was written.
-    evictions_ended: Option<Age>,
-}
-
-impl WitnessWaits {
-    /// Returns from when a missing record proves that none was written within `span`.
-    pub fn records_from(&self, span: Duration) -> Instant {
-        self.evictions_ended.map_or(Instant::default(), |age| age.reaches(span))
-    }
 }
 
 /// An age on our clock. The beginning cannot be an [`Instant`], because it can precede the origin.
@@ -197,8 +144,7 @@ pub struct WitnessCheck {
 struct KnownWitness {
     value: Value,
     age: Age,
-    evicted_keys: Option<u64>,
-    /// A later look has not confirmed it. A reset of the counter must not make this witness intact again.
+    /// A later look has not confirmed it. If `SWAPDB` brings it back, it lacks the locks of the time between.
     is_refuted: bool,
 }
 
@@ -228,16 +174,13 @@ impl WitnessCheck {
     /// Returns whether [`Look::lossless_uptime`] could shorten the wait after this look.
     pub fn could_skip_wait(&self, look: &Look) -> bool {
         let is_young = self.is_young(self.certain_age(look).unwrap_or_default());
-        self.may_be_first_use() && look.server.evicted_keys == Some(0) && is_young
+        self.may_be_first_use() && is_young
     }
 
     /// Returns what [`receive`](Self::receive) would.
-    pub fn judge(&self, now: Instant, look: &Look) -> Verdict {
-        if !self.settings.is_protected() || self.settings.allows_eviction && look.server.can_evict {
-            return Verdict::Unused;
-        }
-        let Some(witness) = &look.witness else { return Verdict::Missing };
-        let Some(age) = self.certain_age(look) else { return Verdict::Outdated };
+    pub fn judge(&self, now: Instant, look: &Look) -> WitnessState {
+        let Some(witness) = &look.witness else { return WitnessState::Missing };
+        let Some(age) = self.certain_age(look) else { return WitnessState::Outdated };
         let is_stale = self.known.as_ref().is_some_and(|known| {
             if known.value == witness.value {
                 return known.is_refuted;
@@ -246,18 +189,13 @@ impl WitnessCheck {
             let known_age = known.age.at(now);
             !self.is_young(known_age) && age > known_age + MAX_ERROR_OF_AGE
         });
-        if is_stale { Verdict::Outdated } else { Verdict::Intact }
+        if is_stale { WitnessState::Outdated } else { WitnessState::Intact }
     }
 
     /// Processes a look whose replies have arrived by `now`.
-    pub fn receive(&mut self, now: Instant, look: &Look) -> Verdict {
-        let verdict = self.judge(now, look);
-        if verdict == Verdict::Unused {
-            self.waits = WitnessWaits::default();
-            self.refute_known();
-            return verdict;
-        }
-        let intact = look.witness.as_ref().filter(|_| verdict == Verdict::Intact);
+    pub fn receive(&mut self, now: Instant, look: &Look) -> WitnessState {
+        let state = self.judge(now, look);
+        let intact = look.witness.as_ref().filter(|_| state == WitnessState::Intact);
         // Otherwise, a new witness is about to be written.
         let age = Age { at: now, age: intact.and(self.certain_age(look)).unwrap_or_default() };
         let old_from = age.reaches(self.settings.wait());
@@ -266,32 +204,25 @@ impl WitnessCheck {
             self.waits.fenced = self.waits.fenced.min(old_from);
             self.waits.plain = self.waits.plain.min(old_from);
         } else {
-            self.loss = self.cause_of_loss(now, &look.server);
+            // Several clients can replace the witness after one loss.
+            if self.known.is_some() && now >= self.waits.fenced {
+                self.loss = Loss::Seen;
+            }
             self.waits.fenced = old_from;
             self.waits.plain = old_from.min(now + self.settings.wait() - self.lossless_for(look));
         }
-        let forgotten = look.since_forgotten_eviction().filter(|_| look.server.can_evict);
-        let forgotten = forgotten.map(|time| Age { at: now, age: self.settings.certain_age(time) });
-        self.waits.evictions_ended = look.server.has_evicted().then_some(age).or(forgotten);
         if let Some(witness) = intact {
-            let (value, evicted_keys) = (witness.value.clone(), look.server.evicted_keys);
-            self.known = Some(KnownWitness { value, age, evicted_keys, is_refuted: false });
-        } else {
-            self.refute_known();
+            self.known = Some(KnownWitness { value: witness.value.clone(), age, is_refuted: false });
+        } else if let Some(known) = &mut self.known {
+            known.is_refuted = true;
         }
-        verdict
+        state
     }
 
     /// Returns this check with a wait until the next regular look.
     pub(super) fn refused_at(&self, now: Instant) -> Self {
-        let waits = WitnessWaits { plain: now + LOOK_EVERY, fenced: now + LOOK_EVERY, ..self.waits };
+        let waits = WitnessWaits { plain: now + LOOK_EVERY, fenced: now + LOOK_EVERY };
         WitnessCheck { waits, ..self.clone() }
-    }
-
-    fn refute_known(&mut self) {
-        if let Some(known) = &mut self.known {
-            known.is_refuted = true;
-        }
     }
 
     fn certain_age(&self, look: &Look) -> Option<Duration> {
@@ -310,22 +241,7 @@ impl WitnessCheck {
             // They do not show a flush just before a restart, after which this node votes at once.
             Some(uptime) if self.settings.is_durable => self.settings.certain_uptime(uptime),
             // The node waits for its restart anyway, with less rounding.
-            Some(_) => WITNESS_LIFE,
-        }
-    }
-
-    fn cause_of_loss(&self, now: Instant, server: &ServerState) -> Loss {
-        let has_same_count =
-            self.known.as_ref().is_some_and(|known| known.evicted_keys == server.evicted_keys);
-        if has_same_count && now < self.waits.fenced {
-            // Several clients can replace the witness after one loss.
-            self.loss
-        } else if server.has_evicted() && !has_same_count {
-            Loss::Eviction
-        } else if self.known.is_some() {
-            Loss::Flush
-        } else {
-            Loss::Unknown
+            Some(_) => self.settings.wait(),
         }
     }
 }

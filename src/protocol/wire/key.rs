@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use std::time::Duration;
 
+use crate::protocol::ledger::RecordWindow;
 use crate::protocol::text::quoted;
 
 /// Separates the namespace and the resource in the name of a wait list.
@@ -29,8 +29,8 @@ const DONE_MARK: &[u8] = b"#done:";
 /// Follows the namespace in the name of its [marker](crate::protocol::fencing::marker).
 const MARKER: &[u8] = b"#node";
 
-/// The same for its [witness](crate::protocol::voter::witness).
-const WITNESS: &[u8] = b"#witness";
+/// The same for its [ledger](crate::protocol::ledger).
+const LEDGER: &[u8] = b"#held";
 
 /// Name of a Redis key. It can contain any bytes.
 #[derive(Clone)]
@@ -53,11 +53,16 @@ pub enum Usage {
     Shared,
     /// As a reader whose turn it is. It goes before writers that wait.
     Admitted,
-    /// As the record of a job, which can have been written within this time.
-    Record(Duration),
+    /// As the record of a job, for a read. A call of the job `adopts` a record without a shadow: it writes one.
+    Record {
+        window: RecordWindow,
+        adopts: bool,
+    },
     /// As the lock of another client, whose release must not be confused with a flush or an eviction.
     Witnessed,
-    /// As the record of a job that has run. A server sets it even if it is out of memory.
+    /// As the record of a job, for a write. It is not tracked either.
+    WrittenRecord,
+    /// The same for a job that has run. A server sets it even if it is out of memory.
     ForcedRecord,
     /// Nobody waits for a change of the key, so the server need not track it. It would remember the name
     /// until the key changes, which a missing one may never do.
@@ -105,15 +110,24 @@ impl Key {
     }
 
     /// See [`Usage::Record`].
-    pub fn record_span(&self) -> Option<Duration> {
+    pub fn record_window(&self) -> Option<RecordWindow> {
         match self.0.usage {
-            Usage::Record(span) => Some(span),
+            Usage::Record { window, .. } => Some(window),
             _ => None,
         }
     }
 
+    /// See [`Usage::Record`].
+    pub fn adopts(&self) -> bool {
+        matches!(self.0.usage, Usage::Record { adopts: true, .. })
+    }
+
     pub fn is_witnessed(&self) -> bool {
         self.0.usage == Usage::Witnessed
+    }
+
+    pub fn is_written_record(&self) -> bool {
+        matches!(self.0.usage, Usage::WrittenRecord | Usage::ForcedRecord)
     }
 
     pub fn is_forced(&self) -> bool {
@@ -169,12 +183,20 @@ impl Key {
 
     /// Returns the name of the marker, in parts: `{namespace}#node`.
     pub fn marker(&self) -> [&[u8]; 2] {
-        [self.namespace(), MARKER]
+        Key::marker_of(self.namespace())
     }
 
-    /// Returns the name of the witness, in parts: `{namespace}#witness`.
-    pub fn witness(&self) -> [&[u8]; 2] {
-        [self.namespace(), WITNESS]
+    pub fn marker_of(namespace: &[u8]) -> [&[u8]; 2] {
+        [namespace, MARKER]
+    }
+
+    /// Returns the name of the ledger, in parts: `{namespace}#held`.
+    pub fn ledger(&self) -> [&[u8]; 2] {
+        Key::ledger_of(self.namespace())
+    }
+
+    pub fn ledger_of(namespace: &[u8]) -> [&[u8]; 2] {
+        [namespace, LEDGER]
     }
 
     /// Returns the key with a hash tag. The tag becomes a part of the namespace.

@@ -46,7 +46,9 @@ fn heavy_default_faults_break_no_guarantee() {
 /// Guarantee: Restart protection
 #[test]
 fn heavy_flushes_and_evictions_of_all_nodes_give_one_holder() {
-    explore(4, |nodes| losses(nodes, &[[FaultKind::Flush; 8], [FaultKind::Evict; 8]].concat()));
+    explore(4, |nodes| {
+        losses(nodes, &[[FaultKind::Flush; 8], [FaultKind::Evict; 8], [FaultKind::EvictLedger; 8]].concat())
+    });
 }
 
 /// Guarantee: Restart protection

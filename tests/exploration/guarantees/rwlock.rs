@@ -59,7 +59,7 @@ fn heavy_faults_give_readers_or_one_writer() {
         &FaultKind::WITHIN_PROMISE[..],
         &[FaultKind::Pause, FaultKind::Crash],
         &[FaultKind::RestartEmpty; 3],
-        &[FaultKind::Flush, FaultKind::Evict],
+        &[FaultKind::Flush, FaultKind::Evict, FaultKind::EvictLedger],
     ];
     for nodes in NODES {
         let (seeds, offset) = (seeds(1), nodes as u64 * 1_000_000);

@@ -30,10 +30,10 @@ impl Server {
         server
     }
 
-    /// Writes what a client would have left if it had connected a while ago: an old witness, and `master_since` in the marker.
+    /// Writes what a client would have left if it had connected a while ago: an old, clean ledger, and `master_since` in the marker.
     /// Each server has this for [`NAMESPACE`] and [`LONG_TTL`](crate::LONG_TTL) from its start.
     ///
-    /// The witness serves any `max_ttl`. But `marker.lua` accepts `master_since` only for a minute after the wait that it
+    /// The ledger serves any `max_ttl`. But `marker.lua` accepts `master_since` only for a minute after the wait that it
     /// replaces. So the first fenced lock needs another call if it has another `max_ttl`. With more than a quarter of
     /// an hour, it needs `bootstrap`.
     pub async fn age(&self, namespace: &str, max_ttl: Duration) {
@@ -41,12 +41,13 @@ impl Server {
         let since = Duration::from_secs(seconds) - max_ttl * 21 / 20 - Duration::from_secs(1);
         let (process, history) =
             (self.info("server", "run_id").await, self.info("replication", "master_replid").await);
-        let witness = format!("0 0 {:032x}", rand::random::<u128>());
-        // A witness is written for ten years, so this one is nine years old. Some tests count `SET`, or disable it.
-        self.ask::<()>(
-            redis::cmd("SETEX").arg(format!("{namespace}#witness")).arg(365 * 86_400).arg(witness),
-        )
-        .await;
+        let mut ledger = redis::cmd("HSET");
+        ledger
+            .arg(format!("{namespace}#held"))
+            .arg("witness")
+            .arg(format!("0 {:032x}", rand::random::<u128>()));
+        let began = Duration::from_secs(seconds) - UPTIME * 365;
+        self.ask::<()>(ledger.arg("since").arg(began.as_micros().to_string()).arg("clean").arg(1)).await;
         let mut marker = redis::cmd("HSET");
         marker.arg(format!("{namespace}#node")).arg("master").arg(format!("{process} {history}"));
         self.ask::<()>(marker.arg("master_since").arg(since.as_millis().to_string())).await;

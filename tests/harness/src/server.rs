@@ -28,7 +28,11 @@ fn restricted_user() -> impl Iterator<Item = String> {
     let guide = include_str!("../../../docs/servers.md");
     let rules =
         guide.lines().find_map(|line| line.strip_prefix("ACL SETUSER ")).expect("the line in the guide");
-    std::iter::once("--user").chain(rules.split(' ')).map(|word| word.replace(">PASSWORD", ">secret"))
+    // Some tests use the empty namespace to reach the key of a job or a permit.
+    std::iter::once("--user")
+        .chain(rules.split(' '))
+        .chain(["~#held"])
+        .map(|word| word.replace(">PASSWORD", ">secret"))
 }
 
 /// The address of servers that are not started on a `Host`.
@@ -334,6 +338,17 @@ impl Server {
         self.ask(&typed(line)).await
     }
 
+    /// Sends several commands in one write, so that no other client comes between them. A full server refuses transactions.
+    pub async fn type_in_at_once(&self, lines: &[&str]) {
+        let mut commands = redis::pipe();
+        for line in lines {
+            commands.add_command(typed(line));
+        }
+        let client = redis::Client::open(self.asker().url()).expect("an address");
+        let mut connection = patient_connection(&client).await.expect("a running server");
+        commands.exec_async(&mut connection).await.expect("valid commands");
+    }
+
     pub async fn set(&self, key: &str, value: &str) {
         self.type_in::<()>(&format!("SET {key} {value}")).await;
     }
@@ -342,7 +357,14 @@ impl Server {
         self.type_in(&format!("GET {key}")).await
     }
 
+    /// Deletes a key and its shadow, as `force_release` does.
     pub async fn delete(&self, key: &str) {
+        let namespace = key.split_once([':', '#']).map_or("", |(namespace, _)| namespace);
+        self.type_in_at_once(&[&format!("HDEL {namespace}#held ={key}"), &format!("DEL {key}")]).await;
+    }
+
+    /// Deletes only a key, as an eviction does. The statistics do not count it.
+    pub async fn evict(&self, key: &str) {
         self.type_in::<()>(&format!("DEL {key}")).await;
     }
 
@@ -356,10 +378,10 @@ impl Server {
         self.type_in("KEYS *").await
     }
 
-    /// All keys except witnesses and markers, which stay when no lock is held.
+    /// All keys except ledgers and markers, which stay when no lock is held.
     pub async fn keys(&self) -> Vec<String> {
         let mut keys = self.all_keys().await;
-        keys.retain(|key| !key.ends_with("#witness") && !key.ends_with("#node"));
+        keys.retain(|key| !key.ends_with("#held") && !key.ends_with("#node"));
         keys
     }
 
@@ -383,7 +405,11 @@ pub(super) struct Asker(PathBuf);
 
 impl Asker {
     pub(super) async fn ask<T: FromRedisValue>(&self, command: &Cmd) -> redis::RedisResult<T> {
-        ask_at(&format!("redis+unix://{}?user=operator&pass=any", self.0.display()), command).await
+        ask_at(&self.url(), command).await
+    }
+
+    fn url(&self) -> String {
+        format!("redis+unix://{}?user=operator&pass=any", self.0.display())
     }
 }
 

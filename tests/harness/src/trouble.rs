@@ -17,7 +17,7 @@ impl Server {
     pub async fn evict_all(&self) {
         self.type_in::<()>("CONFIG SET maxmemory-policy volatile-lru").await;
         self.type_in::<()>("CONFIG SET maxmemory 1").await;
-        until("evicted", async || self.all_keys().await.iter().all(|key| key.ends_with("#node"))).await;
+        until("evicted", async || self.keys().await.is_empty()).await;
     }
 
     /// Ends [`evict_all`](Self::evict_all).

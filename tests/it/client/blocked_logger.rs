@@ -98,7 +98,7 @@ async fn helper_blocks_its_logger() {
     drop(subscriber);
 
     let output = log.output.write().expect("no panic");
-    server.type_in::<()>("DEL redlock:deleted").await;
+    server.delete("redlock:deleted").await;
     promptly(deleted.lost()).await;
     drop(deleted);
     server.type_in::<()>("CLIENT KILL USER locks").await;

@@ -223,7 +223,9 @@ fn last_releases_are_short_and_need_no_loaded_script() {
     let [servers, runtime] = [(); 2].map(|()| Runtime::new().expect("a runtime"));
     let cluster = servers.block_on(Cluster::start(1));
     let proxy = servers.block_on(Proxy::before(cluster.servers[0].port()));
-    let redlock = runtime.block_on(over([proxy.address()]).own_thread(false).connect()).expect("reachable");
+    let redlock = runtime
+        .block_on(over([proxy.address()]).holder("host/1").own_thread(false).connect())
+        .expect("reachable");
     let readers = (0..15).map(|number| redlock.rwlock(format!("page {number}")));
     let readers = try_join_all(readers.map(async |lock| lock.read().acquire().await));
     let guards = (runtime.block_on(promptly(readers)).expect("free"), acquire(&runtime, &redlock, 15));

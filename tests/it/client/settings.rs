@@ -12,7 +12,7 @@ use redlock_quorum::{
 use crate::common::only_test;
 
 /// Every setting, with another value than the default.
-const SETTINGS: [(&str, &str); 22] = [
+const SETTINGS: [(&str, &str); 21] = [
     ("nodes", "10.0.0.1, 10.0.0.2"),
     ("password_file", "/run/secrets/redis"),
     ("sentinel_password_file", "/run/secrets/sentinel"),
@@ -33,7 +33,6 @@ const SETTINGS: [(&str, &str); 22] = [
     ("restart_protection", "strict"),
     ("fencing_after_data_loss", "trust_the_clock"),
     ("wait_for_reconfigure", "true"),
-    ("allow_eviction", "true"),
     ("own_thread", "false"),
 ];
 
@@ -58,7 +57,6 @@ fn built() -> RedlockBuilder {
         .restart_protection(RestartProtection::Strict)
         .fencing_after_data_loss(FencingAfterDataLoss::TrustTheClock)
         .wait_for_reconfigure()
-        .allow_eviction()
         .own_thread(false)
 }
 

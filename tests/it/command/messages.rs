@@ -52,7 +52,7 @@ async fn extra_lengthy_standby_names_alternating_reasons_once_in_each_outage() {
     server.type_in::<()>(OUT_OF_MEMORY).await;
     assert_eq!(next_reason().await, Some("OOM"));
     server.type_in::<()>(HEALTHY).await;
-    server.type_in::<()>("DEL redlock:a").await;
+    server.delete("redlock:a").await;
     assert_eq!(next_reason().await, None);
     assert!(promptly(standby.wait()).await.expect("our own child").success());
 }

@@ -1,10 +1,10 @@
 //! The wait for a server that has just started.
 
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::{join, join_all};
-use harness::{FOREIGN, Server, promptly, soon, until};
+use harness::{FOREIGN, Server, promptly, soon};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{next_message, output_of};
@@ -114,19 +114,18 @@ async fn verbose_command_explains_a_wait_that_is_too_long_for_connect() {
 
 /// The slots of `--every 1d` are named, and their records live longer than a day.
 #[tokio::test]
-async fn daily_job_needs_a_witness_of_one_day_after_an_eviction() {
-    let server = Server::start_unused(&["--maxmemory-policy", "allkeys-random"]).await;
-    server.set("cached", "page").await;
-    server.type_in::<()>("CONFIG SET maxmemory 1").await;
-    until("an eviction", async || server.info("stats", "evicted_keys").await == "1").await;
-    server.type_in::<()>("CONFIG SET maxmemory 100mb").await;
-    let witness = format!("0 1@{} old", server.info("server", "run_id").await);
-    for (hours, expected) in [(23, Some(125)), (25, Some(0))] {
-        let remaining = (10 * 365 * 24 - hours) * 3_600;
-        server
-            .ask::<()>(redis::cmd("SET").arg("redlock#witness").arg(&witness).arg("EX").arg(remaining))
-            .await;
-        let (code, text) = typed(&server, "once a --every 1d -- echo ran", false).await;
-        assert_eq!((code, text.ends_with("ran\n")), (expected, expected == Some(0)), "{text}");
-    }
+async fn daily_job_needs_a_ledger_from_before_its_day_unless_that_is_clean() {
+    let server = Server::start().await;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
+    let store_unclean = async |age: Duration| {
+        server.type_in::<()>(&format!("HSET redlock#held clean 0 since {}", (now - age).as_micros())).await;
+    };
+    store_unclean(Duration::from_secs(30)).await;
+    let (code, text) = typed(&server, "once a --every 1d -- echo ran", false).await;
+    assert!(code == Some(125) && text.contains("bootstrap") && !text.ends_with("ran\n"), "{text}");
+    let (_, text) = typed(&server, "status a --every 1d", false).await;
+    assert!(text.contains("unknown: ") && text.contains("bootstrap") && !text.contains("not done"), "{text}");
+
+    store_unclean(Duration::from_hours(26)).await;
+    assert_eq!(typed(&server, "once a --every 1d -- echo ran", false).await, (Some(0), "ran\n".to_owned()));
 }

@@ -1,6 +1,5 @@
 //! `redlock run --read` and `--write`.
 
-use crate::common::reserved_mutex;
 use harness::{Cluster, DEFAULT_TTL, promptly, until};
 
 fn command(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
@@ -23,7 +22,7 @@ async fn command_reads_with_readers_and_writes_alone() {
         assert_eq!(code, 0, "{options}: {error}");
         let keys = cluster.servers[0].all_keys().await;
         assert!(
-            keys.iter().all(|key| ["#node", "#fence", "#witness"].iter().any(|kept| key.contains(kept))),
+            keys.iter().all(|key| ["#node", "#fence", "#held"].iter().any(|kept| key.contains(kept))),
             "{keys:?}"
         );
     }
@@ -46,10 +45,9 @@ async fn command_shows_and_releases_the_gate_but_no_mutex_with_its_name() {
         let output = promptly(command(&cluster, arguments).output()).await.expect("started");
         String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8")
     };
-    let client = cluster.builder().holder("anna").connect().await.expect("reachable");
     for (metadata, is_gate) in [("write", true), ("other", false)] {
         // Like a writer that was paused before it got the lock.
-        let _gate = reserved_mutex(&client, "rwlock:a").metadata(metadata).await.expect("free");
+        cluster.servers[0].set("redlock:rwlock:a", &format!("{:032x}:anna:{metadata}", 1)).await;
         for arguments in ["status a", "run a --read -n -v -- true", "release -y a"] {
             let text = redlock(arguments).await;
             assert_eq!(text.contains("the writer anna has its turn"), is_gate, "{arguments}: {text}");

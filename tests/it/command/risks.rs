@@ -13,14 +13,14 @@ async fn risks_of_a_server_are_shown_only_with_verbose() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).expect("UTF-8")
     };
-    server.type_in::<()>("CONFIG SET maxmemory-policy volatile-lru").await;
+    server.type_in::<()>("CONFIG SET maxmemory-policy allkeys-lru").await;
     let without_limit = messages("run a -v -- true").await;
     assert!(!without_limit.contains("evict"), "{without_limit}");
 
     server.type_in::<()>("CONFIG SET maxmemory 100mb").await;
     for verb in ["run a", "once a --every 1s"] {
         let said = messages(&format!("{verb} -v -- true")).await;
-        for risk in ["maxmemory-policy is volatile-lru", "appendfsync_always is ignored"] {
+        for risk in ["maxmemory-policy is allkeys-lru", "appendfsync_always is ignored"] {
             assert_eq!(said.matches(risk).count(), 1, "{said}");
         }
         assert_eq!(messages(&format!("{verb} -- true")).await, "");

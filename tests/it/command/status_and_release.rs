@@ -137,12 +137,11 @@ async fn release_of_a_freed_lock_succeeds_and_deletes_the_record() {
 #[tokio::test]
 async fn release_of_a_freed_lock_succeeds_and_deletes_the_gate() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.builder().connect().await.expect("a node");
-    let gate = reserved_mutex(&client, "rwlock:job").metadata("write").acquire().await.expect("free");
+    cluster.servers[0].set("redlock:rwlock:job", &format!("{:032x}:anna:write", 1)).await;
     cluster.servers[0].set("redlock:job", "stuck").await;
     let output = release_during(&cluster, "job", cluster.delete("redlock:job")).await;
     assert!(output.status.success(), "{output:?}");
-    promptly(gate.lost()).await;
+    assert_eq!(cluster.servers[0].keys().await, [""; 0]);
 }
 
 #[tokio::test]
@@ -160,7 +159,7 @@ async fn release_spares_a_successor_that_came_during_the_question() {
 async fn release_of_a_slot_names_the_shared_lock_and_keeps_it() {
     let cluster = Cluster::start(1).await;
     let client = cluster.redlock().await;
-    let _slot = reserved_mutex(&client, "once:import:may").acquire().await.expect("free");
+    cluster.servers[0].set("redlock:once:import:may", "stuck").await;
     let shared = reserved_mutex(&client, "once:import").acquire().await.expect("free");
     let release = ["release", "once:import:may", "--yes"];
     for result in ["is deleted", "nothing to delete"] {

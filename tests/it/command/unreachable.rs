@@ -55,7 +55,7 @@ async fn extra_lengthy_outage_that_outlasts_the_holder_runs_the_program() {
 }
 
 /// The server then shows the locks of a job, but not its record.
-const FORBID_RECORDS: &str = "ACL SETUSER default resetkeys ~redlock:* ~redlock#wait*";
+const FORBID_RECORDS: &str = "ACL SETUSER default resetkeys ~redlock:* ~redlock#wait* ~redlock#held";
 
 async fn run_job(cluster: &Cluster, options: &str) -> (i32, String) {
     let line = format!("once a --slot 1 --ttl 8s --if-unreachable run {options} -- echo ran");

@@ -19,10 +19,27 @@ use tokio::runtime::{Builder, Runtime};
 pub(crate) const MINUTE: Duration = secs(60);
 pub(crate) const HOUR: Duration = secs(3_600);
 
-pub(crate) const RELEASE_SCRIPT: &str = concat!(
-    include_str!("../../../src/node/redis/scripts/pass_on.lua"),
-    include_str!("../../../src/node/redis/scripts/release.lua"),
-);
+/// The text that a client loads for one of the scripts of a mutex, by the name of its main file.
+pub(crate) fn script(name: &str) -> String {
+    let file = |name: &str| {
+        let path = format!("{}/src/node/redis/scripts/{name}.lua", env!("CARGO_MANIFEST_DIR"));
+        std::fs::read_to_string(path).expect("a script")
+    };
+    let body = match name {
+        "acquire" | "extend" => format!(
+            "{}local function execute(KEYS, ARGV, marker)\n{}end\nreturn dated(execute(KEYS, ARGV))",
+            file("dated"),
+            file(name)
+        ),
+        "inspect" => file("dated") + &file("peek") + &file(name),
+        "join_wait_list" => file("peek") + &file(name),
+        "release" => file("pass_on") + &file(name),
+        _ => file(name),
+    };
+    let source = file("ledger") + &body;
+    let code = source.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with("--"));
+    code.flat_map(|line| [line, "\n"]).collect()
+}
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -48,7 +65,7 @@ pub(crate) fn awaiting_all(builder: RedlockBuilder) -> RedlockBuilder {
 }
 
 /// A mutex with the key of a job, a permit or a gate in the default namespace, whose name `mutex` refuses.
-/// Its release notifies no waiter of that lock.
+/// Its release notifies no waiter of that lock, and it outlasts `redlock release`, because it has another ledger.
 pub(crate) fn reserved_mutex(redlock: &Redlock, name: &str) -> Mutex {
     redlock.namespace("").mutex(format!("redlock:{name}"))
 }

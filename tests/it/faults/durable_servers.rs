@@ -37,7 +37,7 @@ async fn server_with_a_torn_file() -> Server {
     server
 }
 
-/// This holder notices no restart. With protection, it would run a script, whose `EXEC` closes the torn transaction on Redis 6.2.
+/// This holder notices no restart.
 async fn paused_holder(server: &Server) -> (PausableClient, Guard) {
     let builder = unprotected(over([server.address()])).ttl(SHORT_TTL).max_ttl(SHORT_TTL);
     let client = PausableClient::connect(builder).await;
@@ -87,8 +87,9 @@ async fn assert_waits(redlock: &Redlock, setting: &str) {
 #[tokio::test]
 async fn server_that_cuts_its_file_gives_no_second_holder() {
     let mut server = server_with_a_torn_file().await;
-    let (_client, holder) = paused_holder(&server).await;
-    let valid_until = Instant::now() + holder.remaining();
+    // As version 0.2 does it. The `EXEC` of a script would close the torn transaction.
+    let valid_until = Instant::now() + SHORT_TTL;
+    server.type_in::<()>(&format!("SET redlock:job older NX PX {}", SHORT_TTL.as_millis())).await;
     server.restart_with_its_data(&[]).await;
     assert_eq!(server.value("redlock:job").await, None);
 
@@ -236,7 +237,7 @@ async fn option_is_ignored_without_a_run_id() {
     let mut server = Server::start_with(&ON_A_VOLUME).await;
     let _guard = acquired(connected(checking(server.address())).await.mutex("first")).await;
     // Makes the witness old, so that it causes no wait.
-    server.type_in::<()>("EXPIRE redlock#witness 3600").await;
+    server.type_in::<()>("HINCRBY redlock#held since -3600000000").await;
     server.restart_with_its_data(&[]).await;
     server.type_in::<()>("ACL SETUSER locks -info").await;
     let without_field = Rewriter::before(&server, &[("run_id:", "ran_id:")]).await;

@@ -39,7 +39,7 @@ async fn lock_that_loses_random_keys_is_repaired_by_extend() {
 }
 
 #[tokio::test]
-async fn lock_evicted_by_a_majority_is_lost_and_free_again() {
+async fn lock_evicted_by_a_majority_stays_with_its_holder() {
     let cluster = Cluster::start(3).await;
     let (ours, theirs) =
         (connected(unprotected(cluster.builder())).await, connected(unprotected(cluster.builder())).await);
@@ -47,13 +47,11 @@ async fn lock_evicted_by_a_majority_is_lost_and_free_again() {
     until_key_on_nodes(&cluster, 3).await;
     for server in &cluster.servers[..2] {
         server.evict_all().await;
-    }
-    promptly(guard.lost()).await;
-    assert!(guard.remaining().is_zero());
-    for server in &cluster.servers[..2] {
         server.evict_no_more().await;
     }
-    released(guard).await.expect_err("the lock was lost");
+    assert!(promptly(theirs.mutex("job").try_acquire()).await.expect_err("it has shadows").is_held());
+    promptly(guard.extend(LONG_TTL)).await.expect("the lock is held");
+    released(guard).await.expect("the lock was held");
     let others = in_the_end(theirs.mutex("job")).await;
     released(others).await.expect("the lock was held");
     cluster.assert_nothing_left().await;

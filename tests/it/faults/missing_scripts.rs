@@ -22,8 +22,7 @@ use redlock_quorum::{
 use tokio::time::sleep;
 
 use crate::common::{
-    RELEASE_SCRIPT, acquired, awaiting_all, connected, counted_client, ms, reserved_mutex, reset_stats,
-    type_into,
+    acquired, awaiting_all, connected, counted_client, ms, reserved_mutex, reset_stats, script, type_into,
 };
 
 const NODES: usize = 3;
@@ -115,7 +114,7 @@ impl Scene<'_> {
             Before::TheNextLookOfOneWhoWaits => {
                 let held = self.held(&self.other.mutex("job")).await;
                 let waiting = tokio::spawn(async move { mutex.wait_forever().acquire().await });
-                until("an attempt", async || self.commands("set").await > 1).await;
+                until("a look", async || self.commands("getrange").await > 0).await;
                 self.forget().await;
                 self.until_scripts_came_in_full(point).await;
                 let first = released(held).await;
@@ -125,7 +124,7 @@ impl Scene<'_> {
             Before::TheRollBackOfADroppedAttempt => {
                 self.forget().await;
                 let is_on_its_way = futures::poll!(pin!(mutex.acquire())).is_pending();
-                until("the SET", async || self.commands("set").await > 0).await;
+                until("the attempt", async || self.commands("evalsha").await > 0).await;
                 format!("dropped on its way: {is_on_its_way}")
             }
             Before::ARenewal => {
@@ -268,11 +267,7 @@ fn in_words(seen: &Inspection) -> String {
     format!("{:?} {:?} by majority: {}", seen.holder(), seen.metadata(), seen.by_majority())
 }
 
-const SCRIPTS_OF_A_JOB: [&str; 3] = [
-    include_str!("../../../src/node/redis/scripts/extend.lua"),
-    RELEASE_SCRIPT,
-    include_str!("../../../src/node/redis/scripts/inspect.lua"),
-];
+const SCRIPTS_OF_A_JOB: [&str; 3] = ["extend", "release", "inspect"];
 
 /// Starts servers whose user `locks` can only call scripts that are loaded.
 async fn without_eval(nodes: usize) -> Cluster {
@@ -283,14 +278,14 @@ async fn without_eval(nodes: usize) -> Cluster {
     cluster
 }
 
-async fn load(server: &Server, script: &str) {
-    server.ask::<()>(redis::cmd("SCRIPT").arg("LOAD").arg(script)).await;
+async fn load(server: &Server, name: &str) {
+    server.ask::<()>(redis::cmd("SCRIPT").arg("LOAD").arg(script(name))).await;
 }
 
 async fn load_all_except(server: &Server, missing: &str) {
     server.type_in::<()>("SCRIPT FLUSH").await;
-    for script in SCRIPTS_OF_A_JOB.into_iter().filter(|script| *script != missing) {
-        load(server, script).await;
+    for name in SCRIPTS_OF_A_JOB.into_iter().chain(["acquire", "header"]).filter(|name| *name != missing) {
+        load(server, name).await;
     }
 }
 
@@ -474,7 +469,7 @@ async fn script_reported_missing_each_time_is_not_sent_forever() {
     }
 }
 
-/// Answers `OK` to every command except scripts. Runs until the process ends.
+/// Grants each lock, lacks all other scripts, and answers `OK` to the rest. Runs until the process ends.
 fn lack_every_script(listener: &TcpListener, scripts: &AtomicUsize) {
     thread::scope(|connections| {
         for stream in listener.incoming() {
@@ -486,12 +481,19 @@ fn lack_every_script(listener: &TcpListener, scripts: &AtomicUsize) {
 fn answer(mut stream: &TcpStream, scripts: &AtomicUsize) {
     stream.set_nodelay(true).expect("a connection");
     let mut parser = redis::Parser::new();
+    let acquire = redis::Value::BulkString(redis::Script::new(&script("acquire")).get_hash().into());
     while let Ok(redis::Value::Array(command)) = parser.parse_value(stream) {
         let redis::Value::BulkString(name) = &command[0] else { panic!("no command: {command:?}") };
+        let granted;
         let reply: &[u8] = match &name[..] {
+            b"EVALSHA" if command[1] == acquire => {
+                // The three first parts, the ledger and the ttl, and two parts for each lock.
+                granted = format!(":{}\r\n", (command.len() - 5) / 2);
+                granted.as_bytes()
+            }
             b"EVAL" | b"EVALSHA" => {
                 // Scripts that only read a key have fewer arguments.
-                let is_release = command.len() > 4;
+                let is_release = command.len() > 5;
                 scripts.fetch_add(usize::from(is_release), Ordering::Relaxed);
                 b"-NOSCRIPT No matching script\r\n"
             }

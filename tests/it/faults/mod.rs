@@ -5,6 +5,7 @@ mod closed_connections;
 mod data_loss;
 mod durable_servers;
 mod error_replies;
+mod evictions;
 mod forgotten_connections;
 mod holder_process;
 mod lost_keys;

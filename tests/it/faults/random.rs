@@ -113,7 +113,8 @@ fn heavy_random_faults_with_data_loss_allow_two_holders() {
     let mut increments_lost = 0;
     for seed in 0..50 {
         in_paused_time(async {
-            let plan = FaultPlan::seeded(seed).kinds([FaultKind::RestartEmpty, FaultKind::Evict]).at_most(2);
+            let plan =
+                FaultPlan::seeded(seed).kinds([FaultKind::RestartEmpty, FaultKind::EvictLedger]).at_most(2);
             let (counter, ..) = count_under(plan, seed).await;
             overlaps += counter.overlaps.get();
             increments_lost += counter.written.get() - counter.value.get();

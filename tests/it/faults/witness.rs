@@ -1,41 +1,32 @@
-//! A running server loses keys: in a flush, by eviction, or in a restart that a proxy hides. The witness shows it.
+//! A running server loses keys: in a flush, or in a restart that a proxy hides. The witness shows it.
 //!
 //! Holders here never renew, so each is valid for its whole ttl, whatever it could notice.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
-use harness::age::NAMESPACE;
 use harness::cluster::RedisCluster;
 use harness::rewriter::Rewriter;
-use harness::{Cluster, PROMPT, SHORT_TTL, Server, is_redis_6, promptly, until};
+use harness::{Cluster, SHORT_TTL, Server, is_redis_6, promptly, until};
 use redlock_quorum::{
-    AcquireError, Guard, NodeConfig, Once, Redlock, RedlockBuilder, Renewal, RestartProtection, RunError,
-    Skipped,
+    AcquireError, Guard, NodeConfig, Once, Redlock, RedlockBuilder, Renewal, RestartProtection,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::common::{HOUR, all_vote, awaiting_all, connected, secs};
+use crate::common::{HOUR, all_vote, awaiting_all, connected};
 
-const WITNESS: &str = "redlock#witness";
-const EVICTING: [&str; 4] = ["--maxmemory", "8mb", "--maxmemory-policy", "volatile-ttl"];
+pub(super) const LEDGER: &str = "redlock#held";
 
 /// Default settings, except for a shorter wait.
-fn builder(node: impl Into<NodeConfig>) -> RedlockBuilder {
+pub(super) fn builder(node: impl Into<NodeConfig>) -> RedlockBuilder {
     Redlock::builder().nodes(node.into()).ttl(SHORT_TTL).max_ttl(SHORT_TTL)
 }
 
-async fn evicting_server() -> Server {
-    let server = Server::start_with(&EVICTING).await;
-    server.age(NAMESPACE, SHORT_TTL).await;
-    server
-}
-
 /// Connects a client for which the server can vote, also for fenced locks.
-async fn voting_client(builder: RedlockBuilder) -> Redlock {
+pub(super) async fn voting_client(builder: RedlockBuilder) -> Redlock {
     let redlock = connected(builder).await;
     let guard = promptly(redlock.fenced_mutex("first").wait_forever().acquire()).await.expect("free");
     promptly(guard.release()).await.expect("held");
@@ -43,18 +34,8 @@ async fn voting_client(builder: RedlockBuilder) -> Redlock {
     redlock
 }
 
-/// Evicts a key that expires sooner than any lock, so the witness and the locks stay.
-async fn evict_one_key(server: &Server) {
-    // By default, the server compares only five random keys.
-    server.type_in::<()>("CONFIG SET maxmemory-samples 64").await;
-    let before = server.info("stats", "evicted_keys").await;
-    let script = "redis.call('SETRANGE', 'cache', 9000000, 'x') redis.call('PEXPIRE', 'cache', 1000)";
-    server.ask::<()>(redis::cmd("EVAL").arg(script).arg(0)).await;
-    assert_ne!(server.info("stats", "evicted_keys").await, before);
-}
-
 /// Tries each kind of lock, and returns the errors.
-async fn try_each_kind(redlock: &Redlock) -> Vec<Option<AcquireError>> {
+pub(super) async fn try_each_kind(redlock: &Redlock) -> Vec<Option<AcquireError>> {
     vec![
         redlock.mutex("mutex").try_acquire().await.err(),
         redlock.fenced_mutex("fenced").try_acquire().await.err(),
@@ -67,7 +48,7 @@ async fn try_each_kind(redlock: &Redlock) -> Vec<Option<AcquireError>> {
     ]
 }
 
-async fn assert_no_kind_is_granted(redlock: &Redlock, cause: &str) {
+pub(super) async fn assert_no_kind_is_granted(redlock: &Redlock, cause: &str) {
     let errors = promptly(try_each_kind(redlock)).await;
     assert!(errors.iter().all(|error| matches!(error, Some(AcquireError::NotReady { .. }))), "{errors:#?}");
     let first = errors[0].as_ref().expect("an error").to_string();
@@ -75,14 +56,14 @@ async fn assert_no_kind_is_granted(redlock: &Redlock, cause: &str) {
 }
 
 /// Returns the guard, and the end of its validity.
-async fn unrenewed_lock(redlock: &Redlock) -> (Guard, Instant) {
+pub(super) async fn unrenewed_lock(redlock: &Redlock) -> (Guard, Instant) {
     let mutex = redlock.mutex("job").renewal(Renewal::Never);
     let guard = promptly(mutex.acquire()).await.expect("free");
     let valid_until = Instant::now() + guard.remaining();
     (guard, valid_until)
 }
 
-async fn assert_granted_only_after(rival: &Redlock, valid_until: Instant) {
+pub(super) async fn assert_granted_only_after(rival: &Redlock, valid_until: Instant) {
     let _guard = promptly(rival.mutex("job").wait_forever().acquire()).await.expect("the wait ends");
     assert!(Instant::now() >= valid_until, "{:?} too early", valid_until - Instant::now());
 }
@@ -100,49 +81,11 @@ async fn flush_or_swap_gives_no_lock_until_the_lost_ones_have_ended() {
         server.type_in::<()>(loss).await;
 
         let newcomer = builder(server.address()).connect_lazy().expect("valid settings");
-        assert_no_kind_is_granted(&newcomer, "witness").await;
-        assert_no_kind_is_granted(&rival, "has lost its witness key").await;
+        assert_no_kind_is_granted(&newcomer, "ledger").await;
+        assert_no_kind_is_granted(&rival, "has lost its ledger").await;
         assert_granted_only_after(&rival, valid_until).await;
     };
     join_all(["FLUSHDB", "FLUSHALL", "SWAPDB 0 1"].map(scenario)).await;
-}
-
-/// Guarantee: Restart protection
-#[tokio::test]
-async fn eviction_stops_new_locks_but_no_renewal() {
-    let server = evicting_server().await;
-    let redlock = voting_client(builder(server.address())).await;
-    assert!(promptly(try_each_kind(&redlock)).await.iter().all(Option::is_none), "with free memory");
-    let guard = promptly(redlock.mutex("held").acquire()).await.expect("free");
-    evict_one_key(&server).await;
-
-    assert_no_kind_is_granted(
-        &redlock,
-        "has evicted keys: set maxmemory-policy to noeviction, or set allow_eviction",
-    )
-    .await;
-    let fenced = redlock.fenced_mutex("fenced").try_acquire().await.expect_err("the same wait");
-    assert!(fenced.to_string().contains("has evicted keys"), "{fenced}");
-    let diagnosis = redlock.diagnose().await;
-    assert!(diagnosis.nodes()[0].waits_because().is_some_and(|why| why.contains("evicted")), "{diagnosis}");
-    assert!(redlock.locks("", 10).await.is_ok() && redlock.election("leader").leader().await.is_ok());
-
-    drop(promptly(redlock.mutex("next").wait_forever().acquire()).await.expect("the wait ends"));
-    promptly(guard.release()).await.expect("it was renewed for longer than its ttl");
-    assert_eq!(server.calls("hello").await, 1, "no reconnect");
-}
-
-/// The client has last looked when the server could not evict.
-#[tokio::test]
-async fn eviction_that_is_turned_on_later_is_noticed() {
-    let server = Server::start_for(SHORT_TTL).await;
-    let redlock = voting_client(builder(server.address())).await;
-    server.type_in::<()>("CONFIG SET maxmemory-policy volatile-ttl").await;
-    server.type_in::<()>("CONFIG SET maxmemory 8mb").await;
-    // A look lasts for 10 ms.
-    tokio::time::sleep(Duration::from_millis(10)).await;
-    evict_one_key(&server).await;
-    assert_no_kind_is_granted(&redlock, "has evicted keys").await;
 }
 
 #[tokio::test]
@@ -150,19 +93,7 @@ async fn idle_client_replaces_the_witness() {
     let server = Server::start_for(SHORT_TTL).await;
     let _redlock = voting_client(builder(server.address())).await;
     server.type_in::<()>("FLUSHDB").await;
-    until("a new witness", async || server.value(WITNESS).await.is_some()).await;
-}
-
-#[tokio::test]
-async fn allow_eviction_uses_no_witness_on_an_evicting_server() {
-    let server = evicting_server().await;
-    server.delete(WITNESS).await;
-    let redlock = voting_client(builder(server.address()).allow_eviction()).await;
-    evict_one_key(&server).await;
-    assert!(promptly(try_each_kind(&redlock)).await.iter().all(Option::is_none));
-    let job = redlock.once("report").every(HOUR).run(async |_| ()).await;
-    assert!(matches!(job, Ok(Once::Ran(()))), "{job:?}");
-    assert_eq!(server.value(WITNESS).await, None);
+    until("a new witness", async || server.type_in("HEXISTS redlock#held witness").await).await;
 }
 
 async fn until_old(server: &Server) {
@@ -227,7 +158,7 @@ async fn first_lock_waits_after_a_flush_that_the_statistics_miss() {
     until("the flush", async || server.type_in::<u64>("DBSIZE").await == 0).await;
     let redlock = builder(server.address()).connect_lazy().expect("valid settings");
     until("a connection", async || redlock.diagnose().await.nodes()[0].latency().is_some()).await;
-    assert_no_kind_is_granted(&redlock, "witness").await;
+    assert_no_kind_is_granted(&redlock, "ledger").await;
 }
 
 /// A slot can come from a master that was flushed, which the statistics of this one do not show.
@@ -238,7 +169,7 @@ async fn first_lock_on_an_old_cluster_waits() {
     let redlock = builder(cluster.address()).connect_lazy().expect("valid settings");
     until("a connection", async || redlock.diagnose().await.nodes()[0].latency().is_some()).await;
     let error = redlock.mutex("job").try_acquire().await.expect_err("the witness is young");
-    assert!(error.to_string().contains("has no old witness key"), "{error}");
+    assert!(error.to_string().contains("has no old ledger"), "{error}");
 }
 
 /// The statistics of a server do not show `DEL`.
@@ -246,7 +177,7 @@ async fn first_lock_on_an_old_cluster_waits() {
 async fn deleted_witness_is_no_first_use_for_its_client_or_for_fenced_locks() {
     let server = Server::start_for(SHORT_TTL).await;
     let redlock = voting_client(builder(server.address())).await;
-    server.delete(WITNESS).await;
+    server.evict(LEDGER).await;
     let newcomer = builder(server.address()).connect_lazy().expect("valid settings");
     until("a connection", async || newcomer.diagnose().await.nodes()[0].latency().is_some()).await;
     let fenced = newcomer.fenced_mutex("job").try_acquire().await;
@@ -254,7 +185,7 @@ async fn deleted_witness_is_no_first_use_for_its_client_or_for_fenced_locks() {
 
     server.kill_clients().await;
     until("a reconnect", async || redlock.diagnose().await.nodes()[0].latency().is_some()).await;
-    assert_no_kind_is_granted(&redlock, "has lost its witness key").await;
+    assert_no_kind_is_granted(&redlock, "has lost its ledger").await;
 }
 
 /// Guarantee: Restart protection
@@ -302,7 +233,7 @@ async fn bootstrap_ends_the_wait_only_in_the_namespace_of_the_witness() {
     server.type_in::<()>("FLUSHDB").await;
     let operator = connected(builder(server.address()).restart_protection(RestartProtection::Off)).await;
     operator.namespace("other").bootstrap().await.expect("the server runs");
-    assert_no_kind_is_granted(&redlock, "witness").await;
+    assert_no_kind_is_granted(&redlock, "ledger").await;
     operator.bootstrap().await.expect("the server runs");
     drop(redlock.mutex("job").try_acquire().await.expect("no wait"));
     drop(redlock.fenced_mutex("fenced").try_acquire().await.expect("no wait"));
@@ -349,27 +280,9 @@ async fn read_only_client_reports_a_missing_witness_and_writes_none() {
     let redlock = connected(builder(server.address()).read_only()).await;
     let diagnosis = redlock.diagnose().await;
     assert_eq!(diagnosis.voting(), 1, "{diagnosis}");
-    assert!(diagnosis.to_string().contains("has no old witness key"), "{diagnosis}");
+    assert!(diagnosis.to_string().contains("has no old ledger"), "{diagnosis}");
     assert!(redlock.locks("", 10).await.is_ok());
     assert_eq!(server.all_keys().await, [""; 0]);
-}
-
-#[tokio::test]
-async fn denied_witness_is_named_and_leaves_no_key() {
-    let server = Server::start_unused(&[]).await;
-    server.type_in::<()>("ACL SETUSER narrow on >secret ~redlock:* &* +@all").await;
-    let node = NodeConfig::new(server.address()).username("narrow").password("secret");
-    let redlock = connected(builder(node).node_timeout(SHORT_TTL / 2)).await;
-    let error = promptly(redlock.mutex("job").acquire()).await.expect_err("no witness");
-    assert!(matches!(error, AcquireError::Refused(_)), "{error}");
-    for text in [error.to_string(), redlock.diagnose().await.to_string()] {
-        assert!(text.contains("NOPERM") && text.contains(WITNESS), "{text}");
-    }
-    until("the roll-back", async || server.all_keys().await.is_empty()).await;
-
-    server.type_in::<()>("ACL SETUSER narrow ~redlock#*").await;
-    drop(promptly(redlock.mutex("job").wait_forever().acquire()).await.expect("the witness becomes old"));
-    assert_eq!(server.calls("hello").await, 1, "no reconnect");
 }
 
 #[tokio::test]
@@ -391,7 +304,7 @@ async fn server_without_a_part_of_info_still_shows_a_flush() {
     }
 }
 
-const VOTE: &str = "SET\r\n$11\r\nredlock:job";
+const VOTE: &str = "redlock:job\r\n$12\r\nredlock#held\r\n$4\r\n8000";
 
 type Picks = fn(&str) -> bool;
 
@@ -449,8 +362,8 @@ async fn restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
         let proxy = hiding_proxy(&server, &restarted, picks).await;
         let (holder, rival) =
             join(voting_client(builder(server.address())), voting_client(builder(proxy))).await;
-        let (value, life) = (server.value(WITNESS).await, server.expiry(WITNESS).await.expect("a witness"));
-        restarted.ask::<()>(redis::cmd("SET").arg(WITNESS).arg(value).arg("EX").arg(life.as_secs())).await;
+        let header: Vec<String> = server.ask(redis::cmd("HGETALL").arg(LEDGER)).await;
+        restarted.ask::<()>(redis::cmd("HSET").arg(LEDGER).arg(header)).await;
 
         let (_guard, valid_until) = unrenewed_lock(&holder).await;
         // Only a vote that closely follows another has no `INFO` of its own.
@@ -466,41 +379,6 @@ async fn restart_behind_a_proxy_gives_no_lock_until_the_lost_ones_have_ended() {
     };
     scenario(|commands| commands.contains(VOTE)).await;
     scenario(|commands| commands.contains(VOTE) && !commands.contains("INFO")).await;
-}
-
-/// Guarantee: Restart protection
-#[tokio::test]
-async fn lengthy_missing_record_proves_nothing_for_a_period_after_an_eviction() {
-    let mut server = evicting_server().await;
-    let redlock = voting_client(builder(server.address())).await;
-    let (kept, evicted) =
-        (redlock.once("kept").slot("v1"), redlock.once("evicted").slot("v1").remember(HOUR));
-    for job in [&kept, &evicted] {
-        assert!(matches!(job.clone().run(async |_| ()).await, Ok(Once::Ran(()))), "with free memory");
-    }
-    evict_one_key(&server).await;
-    server.delete("redlock#done:evicted:v1").await;
-
-    let error = promptly(evicted.clone().run(async |_| ())).await.expect_err("it may have run");
-    let RunError::Acquire(AcquireError::RunUnknown { unknown_until: Some(until), .. }) = &error else {
-        panic!("{error}");
-    };
-    let left = until.duration_since(SystemTime::now()).expect("a later time");
-    assert!(left > HOUR - PROMPT && left < HOUR + PROMPT, "{left:?}");
-    assert!(
-        ["UTC", "noeviction", "allow_eviction"].iter().all(|part| error.to_string().contains(part)),
-        "{error}"
-    );
-    assert!(matches!(kept.run(async |_| ()).await, Ok(Once::Skipped(Skipped::Done))));
-    let short = redlock.once("short").every(secs(2)).run(async |_| ()).await;
-    assert!(matches!(short, Ok(Once::Ran(()))), "the witness is older than this period: {short:?}");
-
-    // The new process has evicted nothing.
-    server.type_in::<()>("SAVE").await;
-    server.restart_with_its_data(&EVICTING).await;
-    all_vote(&redlock).await;
-    let again = promptly(evicted.run(async |_| ())).await;
-    assert!(matches!(again, Err(RunError::Acquire(AcquireError::RunUnknown { .. }))), "{again:?}");
 }
 
 /// Guarantee: No skip for a dead holder

@@ -134,7 +134,7 @@ async fn shutdown_ends_the_look() {
 #[tokio::test(start_paused = true)]
 async fn loss_of_data_during_the_look_shows_no_live_holder() {
     for count in [1, 3] {
-        for loss in ["restart", "flush", "eviction"] {
+        for loss in ["restart", "flush", "key", "ledger"] {
             let nodes = MemoryNodes::like_production(count, 1);
             nodes.hold("once:report:1", TTL);
             let (outcome, ()) = tokio::join!(job(&nodes.redlock()).run(async |_| ()), async {
@@ -143,13 +143,17 @@ async fn loss_of_data_during_the_look_shows_no_live_holder() {
                     match loss {
                         "restart" => nodes.restart_empty(node),
                         "flush" => nodes.flush(node),
-                        _ => nodes.evict(node, "once:report:1"),
+                        "key" => nodes.evict(node, "once:report:1"),
+                        _ => {
+                            nodes.evict(node, "once:report:1");
+                            nodes.evict_ledger(node);
+                        }
                     }
                 }
             });
             match outcome {
-                Err(RunError::Acquire(AcquireError::RunUnknown { .. })) if loss == "eviction" => {}
-                Ok(Once::Ran(())) if loss != "eviction" => {}
+                Err(RunError::Acquire(AcquireError::RunUnknown { .. })) if loss == "ledger" => {}
+                Ok(Once::Ran(())) if loss != "ledger" => {}
                 _ => panic!("{loss} on {count} nodes: {outcome:?}"),
             }
         }

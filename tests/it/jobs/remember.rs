@@ -142,9 +142,9 @@ async fn server_accepts_the_longest_time() {
     assert!(!promptly(runs(&job)).await);
 }
 
-/// The recipe for idempotent requests states this figure. Newer servers need less. The slot is a UUID, and the holder the name of a pod.
+/// docs/performance.md states this figure. Newer servers need less. The slot is a UUID, and the holder the name of a pod.
 #[tokio::test]
-async fn record_costs_about_300_bytes() {
+async fn record_and_its_shadow_cost_less_than_450_bytes() {
     const RECORDS: usize = 2_000;
     let cluster = Cluster::start(1).await;
     let redlock =
@@ -160,5 +160,5 @@ async fn record_costs_about_300_bytes() {
     let with_records = used().await;
     server.type_in::<()>("FLUSHALL SYNC").await;
     let each = with_records.saturating_sub(used().await) / RECORDS;
-    assert!((150..=350).contains(&each), "{each} bytes");
+    assert!((250..450).contains(&each), "{each} bytes");
 }

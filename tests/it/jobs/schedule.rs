@@ -206,7 +206,9 @@ async fn lasting_refusal_ends_the_schedule() {
     let cluster = Cluster::start(1).await;
     let job = cluster.redlock().await.once("report").every(secs(1));
     let forbid = async |_, _| {
-        cluster.servers[0].type_in::<()>("ACL SETUSER locks resetkeys ~redlock:* ~redlock#wait*").await;
+        cluster.servers[0]
+            .type_in::<()>("ACL SETUSER locks resetkeys ~redlock:* ~redlock#wait* ~redlock#held")
+            .await;
         Err::<(), _>(())
     };
     let ended = promptly(job.run_on_schedule(forbid)).await;

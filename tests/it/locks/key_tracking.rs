@@ -46,13 +46,15 @@ impl Scene {
     }
 }
 
+const DELETE_SHADOW: &str = "HDEL redlock#held =redlock:job";
+
 /// Changes that another client makes on a majority of the nodes.
 const CHANGES: [&[&str]; 5] = [
-    &["DEL redlock:job"],
+    &[DELETE_SHADOW, "DEL redlock:job"],
     &["FLUSHALL"],
-    &["RENAME redlock:job redlock:elsewhere", "DEL redlock:elsewhere"],
+    &[DELETE_SHADOW, "RENAME redlock:job redlock:elsewhere", "DEL redlock:elsewhere"],
     &["SET redlock:job foreign"],
-    &["PEXPIRE redlock:job 1"],
+    &[DELETE_SHADOW, "PEXPIRE redlock:job 1"],
 ];
 
 /// Guarantee: Reported loss
@@ -64,9 +66,7 @@ async fn changed_keys_are_a_loss_before_the_next_renewal() {
             let guard = scene.held(renewal).await;
             // Change one node after the other, as an operator would do it.
             for server in &scene.cluster.servers[..2] {
-                for change in changes {
-                    server.type_in::<redis::Value>(change).await;
-                }
+                server.type_in_at_once(changes).await;
             }
             promptly(guard.lost()).await;
             assert!(guard.remaining().is_zero(), "{changes:?}");
@@ -182,13 +182,14 @@ async fn node_that_connects_late_tracks_only_held_keys() {
     let redlock = cluster.builder().ttl(HOUR).max_ttl(HOUR).connect().await.expect("a quorum is reachable");
     let tracked = async |server: &Server| server.info("stats", "tracking_total_keys").await;
     let _held = promptly(redlock.mutex("held").acquire()).await.expect("free");
-    let released = promptly(redlock.mutex("released").acquire()).await.expect("free");
-    until("both are tracked", async || tracked(&cluster.servers[0]).await == "2").await;
+    let released = promptly(redlock.mutex_all(["released", "too"]).acquire()).await.expect("free");
+    until("all are tracked", async || tracked(&cluster.servers[0]).await == "3").await;
     promptly(released.release()).await.expect("the lock was held");
     cluster.servers[2].restart_empty().await;
     // The client reads all tracked keys in one write.
     until("a tracked key", async || tracked(&cluster.servers[2]).await != "0").await;
-    assert_eq!(tracked(&cluster.servers[2]).await, "1");
+    // A renewal also reads the ledger.
+    assert!(["1", "2"].contains(&&*tracked(&cluster.servers[2]).await));
 }
 
 /// With two, a client with very many locks would lose them all.
@@ -290,7 +291,7 @@ async fn changed_key_notifies_the_holder_but_no_waiter() {
         })
         .collect();
     let server = &scene.cluster.servers[0];
-    until("attempts of all clients", async || server.calls("set").await > CROWD).await;
+    until("all clients wait", async || server.type_in::<u64>("ZCARD redlock#wait:job").await == CROWD).await;
     let listening = CROWD + 1;
     assert_eq!(
         server.info("clients", "tracking_clients").await,

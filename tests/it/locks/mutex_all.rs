@@ -291,9 +291,13 @@ async fn free_set_takes_one_write_to_each_node() {
         assert!(reads < TURNS * 5 / 2, "{reads} writes for {TURNS} sets: one to acquire and one to release");
     }
     for server in &cluster.servers {
-        until("the last release", async || server.calls("evalsha").await >= TURNS as u64).await;
+        until("the last release", async || server.calls("evalsha").await >= 2 * TURNS as u64).await;
         assert_eq!(server.calls("set").await, (TURNS * RESOURCES) as u64);
-        assert_eq!(server.calls("evalsha").await, TURNS as u64, "one script releases all locks of a set");
+        assert_eq!(
+            server.calls("evalsha").await,
+            2 * TURNS as u64,
+            "one script acquires a set, and one releases it"
+        );
     }
     cluster.assert_nothing_left().await;
 }

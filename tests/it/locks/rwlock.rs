@@ -376,7 +376,7 @@ async fn thousand_readers_hold_one_lock() {
 async fn missing_permission_of_a_reader_is_named_and_leaves_no_key() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
-    for command in ["zrange", "zadd", "zrem", "time", "pexpire"] {
+    for command in ["zrange", "zadd", "zrem", "pexpire"] {
         server.type_in::<()>(&format!("ACL SETUSER locks -{command}")).await;
         let error = cluster.redlock().await.rwlock("a").read().await.expect_err(command);
         let text = error.to_string();
@@ -453,12 +453,12 @@ async fn hold_at_least_of_a_writer_does_not_keep_its_gate() {
     assert_eq!(nodes.keys(0), ["redlock:a"]);
 }
 
-/// Without `TIME`, a server refuses only the script of the readers, as Redis 6.0 does.
+/// Without `ZRANGE`, a server refuses only the script of the readers, as Redis 6.0 does.
 #[tokio::test]
 async fn refused_reader_pauses_and_lets_writers_through() {
     for nodes in [1, 3] {
         let mut cluster = Cluster::start(nodes).await;
-        cluster.servers[0].restart_empty_with(&["--rename-command", "TIME", ""]).await;
+        cluster.servers[0].restart_empty_with(&["--rename-command", "ZRANGE", ""]).await;
         // Of three nodes, one refuses, one is down, and one works.
         if let Some(second) = cluster.servers.get_mut(1) {
             second.kill();

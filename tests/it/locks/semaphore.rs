@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures::future::{join, join_all, try_join_all};
-use harness::rewriter::Rewriter;
 use harness::size::sized;
 use harness::{Cluster, LONG_TTL, PROMPT, SILENT, Server, UnlessHeld, memory_nodes, over, promptly, until};
 use rand::rngs::StdRng;
@@ -14,7 +13,7 @@ use redlock_quorum::{AcquireError, Guard, LockHandle, Redlock, RunError, Semapho
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{ONE_SEED, RELEASE_SCRIPT, connected, in_paused_time, ms, seeds};
+use crate::common::{ONE_SEED, connected, in_paused_time, ms, script, seeds};
 
 #[tokio::test(start_paused = true)]
 async fn permits_are_ordinary_locks_of_at_most_n_holders() {
@@ -522,29 +521,23 @@ async fn waiter_joins_polls_and_leaves_all_wait_lists_together() {
 #[tokio::test]
 async fn server_that_refuses_batches_gets_one_command_for_each_permit() {
     const PERMITS: usize = 32;
-    const CROSSSLOT: &[(&str, &str)] = &[("-NOSCRIPT", "-CROSSSLOT")];
     let cluster = Cluster::start_with(1, &SILENT).await;
     let server = &cluster.servers[0];
-    let proxy = Rewriter::before(server, CROSSSLOT).await;
-    let scripts = [
-        include_str!("../../../src/node/redis/scripts/inspect.lua"),
-        include_str!("../../../src/node/redis/scripts/join_wait_list.lua"),
-        RELEASE_SCRIPT,
-    ];
-    // The permissions, the address, and whether the client is notified.
+    let scripts = ["acquire", "exists", "inspect", "join_wait_list", "release"].map(script);
+    // The permissions, and whether the client is notified.
     let conditions = [
-        ("~* -mget", server.address(), true),
-        ("~redlock:* ~redlock#witness", server.address(), false),
-        ("~* -subscribe", server.address(), false),
-        ("~* -eval -script", server.address(), true),
-        ("~* -eval -script", proxy.address(), true),
+        ("~* -mget", true),
+        ("~redlock:* ~redlock#held", false),
+        ("~* -subscribe", false),
+        ("~* -eval -script", true),
     ];
-    for (permissions, address, is_notified) in conditions {
-        println!("{permissions} at {address}");
+    let address = server.address();
+    for (permissions, is_notified) in conditions {
+        println!("{permissions}");
         let mut guards = take_all(&cluster, PERMITS).await;
         server.type_in::<()>(&format!("ACL SETUSER app reset on >secret &* +@all {permissions}")).await;
         server.type_in::<()>("SCRIPT FLUSH").await;
-        for script in scripts {
+        for script in &scripts {
             server.ask::<String>(redis::cmd("SCRIPT").arg("LOAD").arg(script)).await;
         }
         let redlock = over([format!("redis://app:secret@{address}")]).connect().await.expect("it replies");
@@ -557,7 +550,7 @@ async fn server_that_refuses_batches_gets_one_command_for_each_permit() {
         assert_eq!(wait_lists(server).await, if is_notified { PERMITS } else { 0 });
         let calls = server.info("commandstats", "cmdstat_evalsha").await;
         assert!(
-            calls.contains("rejected_calls=0,failed_calls=0"),
+            ["0", "1"].iter().any(|first| calls.ends_with(&format!("rejected_calls=0,failed_calls={first}"))),
             "a refused batch was tried again: {calls}"
         );
         drop(guards.pop());

@@ -5,14 +5,11 @@ mod repair;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use harness::age::protection;
 use harness::pausable::PausableClient;
 use harness::{
     Cluster, PROMPT, SHORT_TTL, Server, UnlessHeld, is_redis_6, over, promptly, renewed, unprotected, until,
 };
-use redlock_quorum::{
-    AcquireError, ConnectError, Guard, NodeConfig, Redlock, RedlockBuilder, ReleaseError, RestartProtection,
-};
+use redlock_quorum::{AcquireError, ConnectError, Guard, NodeConfig, Redlock, RedlockBuilder, ReleaseError};
 
 use crate::common::awaiting_all;
 
@@ -226,13 +223,11 @@ async fn rights_to_a_namespace_exclude_similar_namespaces() {
 
 #[tokio::test]
 async fn each_documented_right_is_needed() {
-    // A protected vote reads the witness and its expiry.
-    let by_a_vote_or = |call| if protection() == RestartProtection::Off { call } else { "acquire" };
     for (right, missed_by) in [
         ("+set", "acquire"),
-        ("+get", by_a_vote_or("extend")),
+        ("+get", "extend"),
         // Redis 6 has no `PEXPIRE GT`.
-        ("+pttl", by_a_vote_or(if is_redis_6() { "extend" } else { "inspect" })),
+        ("+pttl", if is_redis_6() { "extend" } else { "inspect" }),
         ("+pexpire", "extend"),
         ("+del", "release"),
         ("+getrange", "inspect"),
@@ -293,10 +288,10 @@ async fn releases_refused_as_a_batch_are_sent_one_by_one() {
     }
 }
 
-/// Whichever right is missing, a failed attempt leaves no key.
+/// Whichever right is missing, a failed attempt leaves no key. `faults::evictions` has the rights that a connect checks.
 #[tokio::test]
 async fn each_documented_right_is_needed_for_fencing_tokens() {
-    for right in ["+info", "+exists", "+hmget", "+hset", "+hdel", "+time", "+set", "+get", "~redlock#*"] {
+    for right in ["+info", "+exists", "+hset", "+time", "+set", "+get"] {
         let line = format!("{} ", documented_line());
         assert!(line.contains(&format!(" {right} ")), "{right}");
         let cluster = with_the_user(1, &line.replace(&format!(" {right} "), " ")).await;
@@ -306,23 +301,9 @@ async fn each_documented_right_is_needed_for_fencing_tokens() {
         // A node reads its clock only if a token is much larger than the last one. So reset the last one.
         cluster.servers[0].type_in::<()>("HSET redlock#node high_water 0 floor 0").await;
         let redlock = as_locks(&cluster).connect().await.expect("a majority");
-        match redlock.fenced_mutex("a").try_acquire().await.unless_held() {
-            Err(error) => {
-                let is_told = words(&error)[0].starts_with("refused (NOPERM") || right == "+info";
-                assert!(is_told, "without {right}: {error:#}");
-            }
-            // Only a client that lets a node vote needs this right.
-            Ok(_) => {
-                assert!(matches!(right, "+hdel"), "without {right}");
-                cluster.servers[0].delete("redlock#node").await;
-                let error = redlock.bootstrap().await.expect_err(right);
-                assert!(format!("{error:#}").contains("refused (NOPERM"), "without {right}: {error:#}");
-            }
-        }
-        // The thread of the client releases a guard after its drop.
-        if right == "+hdel" {
-            crate::common::all_executed(&redlock).await;
-        }
+        let error = redlock.fenced_mutex("a").try_acquire().await.expect_err(right);
+        let is_told = words(&error)[0].starts_with("refused (NOPERM") || right == "+info";
+        assert!(is_told, "without {right}: {error:#}");
         let left = cluster.servers[0].value("redlock:a").await;
         assert!(left.is_none() || right == "+info", "without {right}, {left:?} is left");
     }

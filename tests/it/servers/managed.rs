@@ -123,11 +123,7 @@ async fn sharded_endpoint_grants_locks_in_the_advised_namespace() {
     let endpoint =
         Rewriter::before(&server, &[("_mode:cluster\r\n", "_mode:standalone\r\n"), ("os:Linux", "os:Li")])
             .await;
-    let redlock = connect_unprotected(endpoint.address()).await;
-    let error = promptly(redlock.fenced_mutex("job").acquire()).await.expect_err("keys in several slots");
-    assert!(matches!(error, AcquireError::Refused(_)), "{error}");
-
-    let error = error.to_string();
+    let error = refusal(endpoint.address()).await;
     let (_, advised) = error.split_once("a namespace with a hash tag, such as ").expect(&error);
     let redlock =
         unprotected(over([endpoint.address()])).namespace(advised).connect().await.expect("the server runs");
@@ -166,12 +162,12 @@ async fn negative_uptime_names_the_clock_and_no_missing_field() {
 
 #[tokio::test]
 async fn hidden_field_of_info_is_a_finding() {
-    let server = Server::start_with(&["--maxmemory", "50mb", "--maxmemory-policy", "volatile-lru"]).await;
+    let server = Server::start_with(&["--maxmemory", "50mb", "--maxmemory-policy", "allkeys-lru"]).await;
     for (rules, severity, what) in [
         (
             &[("maxmemory:", "something:")],
             Severity::Warning,
-            "volatile-lru, and INFO does not contain maxmemory",
+            "allkeys-lru, and INFO does not contain maxmemory",
         ),
         (&[("maxmemory_policy", "something_hidden")], Severity::Notice, "does not contain maxmemory_policy"),
         (&[("run_id", "hidden")], Severity::Warning, "does not contain run_id"),
@@ -286,13 +282,13 @@ async fn garnet_grants_only_plain_locks() {
 
 /// ElastiCache and Azure have this policy by default.
 #[tokio::test]
-async fn extra_lengthy_evicting_service_with_free_memory_elects_with_a_warning() {
+async fn extra_lengthy_evicting_service_with_free_memory_elects_without_a_warning() {
     let server = Server::start_with(&["--maxmemory", "50mb", "--maxmemory-policy", "volatile-lru"]).await;
     let redlock = promptly(Redlock::connect(server.address())).await.expect("the server runs");
     drop(promptly(redlock.election("leader").campaign()).await.expect("no other candidate"));
     drop(promptly(redlock.fenced_mutex("fenced").acquire()).await.expect("free"));
     let diagnosis = redlock.diagnose().await;
-    assert!(has_finding(&diagnosis, Severity::Warning, "volatile-lru"), "{diagnosis:#}");
+    assert_eq!(diagnosis.findings(), [], "{diagnosis:#}");
 }
 
 /// A client reads `INFO` only when it connects.
@@ -338,9 +334,9 @@ async fn messages_as_arrays_make_waiters_poll() {
     let (holder, waiter) = (connect(server.address()).await, connect(service.address()).await);
     use_locks(&waiter).await;
     let guard = promptly(holder.mutex("job").acquire()).await.expect("free");
-    let before = server.calls("set").await;
+    let before = server.calls("getrange").await;
     let release = async {
-        until("an attempt of the waiter", async || server.calls("set").await > before).await;
+        until("a poll of the waiter", async || server.calls("getrange").await > before).await;
         guard.release().await.expect("held");
     };
     let (acquired, ()) = tokio::join!(promptly(waiter.mutex("job").acquire()), release);

@@ -67,7 +67,7 @@ async fn each_client_without_permission_for_the_marker_waits_for_a_promoted_serv
     let (master, replica) = join(Server::start(), Server::start()).await;
     replica.follow(&master).await;
     replica.type_in::<()>("REPLICAOF NO ONE").await;
-    replica.type_in::<()>("ACL SETUSER locks resetkeys ~redlock:* ~redlock#witness").await;
+    replica.type_in::<()>("ACL SETUSER locks resetkeys ~redlock:* ~redlock#held").await;
     let without_permission = || NodeConfig::new(replica.address()).username("locks").password("secret");
     assert!(!votes_at_once(without_permission()).await);
     first_client_waits(&replica).await;

@@ -8,7 +8,9 @@
 //! | 3 | readers, and the copies of `#votes` |
 //! | 4 | `since` in the marker, and `had_other_settings` with the value 1 |
 //! | 5 | a time in `had_other_settings` |
-//! | 6 | `#witness` |
+//! | 6 | `#witness`, which clients no longer read |
+//! | 7 | reservations, and scores that end in `.5` |
+//! | 8 | the ledger, `#held` |
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -207,22 +209,35 @@ async fn number_of_votes_counts_without_its_copies() {
     }
 }
 
-/// The age is ten years minus the remaining time.
+/// After a restart with `appendfsync_always`, only the ledger decides.
 #[tokio::test]
-async fn witness_of_format_6_keeps_its_age() {
+async fn ledger_of_format_8_keeps_its_age_its_verdict_and_its_shadows() {
+    const WITNESS: &str = "0 0000000000000000000000000000000a";
     let server =
         Server::start_with(&["--appendonly", "yes", "--appendfsync", "always", "--aof-load-truncated", "no"]);
     let mut server = server.await;
-    for (namespace, seconds_left) in [("old", 315_359_800), ("young", 315_359_990)] {
-        let mut write = redis::cmd("SET");
-        write.arg(format!("{namespace}#witness")).arg("0 0 0000000000000000000000000000000a");
-        server.ask::<()>(write.arg("EX").arg(seconds_left)).await;
+    for (namespace, age, clean) in [("old", 200, 1), ("young", 10, 1), ("unclean", 200, 0)] {
+        let mut write = redis::cmd("HSET");
+        write.arg(format!("{namespace}#held")).arg(&["witness", WITNESS, "cursor", "0", "clean"]).arg(clean);
+        write.arg("since").arg((since_1970() - secs(age)).as_micros().to_string());
+        write.arg(format!("={namespace}:held")).arg("9000000000000 0000000000000000000000000000000b:host/1");
+        write.arg(format!("={namespace}:ended")).arg("1000 0000000000000000000000000000000b:host/1");
+        write.arg(format!("={namespace}#done:job:v1")).arg("9000000000000 done:1798000000:host/1");
+        server.ask::<()>(&write).await;
+        let mut former = redis::cmd("SET");
+        former.arg(format!("{namespace}#witness")).arg("0 0 0000000000000000000000000000000a");
+        server.ask::<()>(former.arg("EX").arg(315_359_800)).await;
     }
     server.restart_with_its_data(&[]).await;
-    for (namespace, can_vote) in [("old", true), ("young", false)] {
+    for (namespace, can_vote) in [("old", true), ("young", false), ("unclean", true)] {
         let builder = over([NodeConfig::new(server.address()).appendfsync_always()]).namespace(namespace);
         let redlock = connected(builder.restart_protection(RestartProtection::Strict)).await;
-        let attempt = promptly(redlock.mutex("a").try_acquire()).await;
+        let attempt = promptly(redlock.mutex("ended").try_acquire()).await;
         assert_eq!(attempt.is_ok(), can_vote, "{namespace}: {attempt:?}");
+        let held = promptly(redlock.mutex("held").inspect()).await.expect("the server runs");
+        assert_eq!(held.holder(), Some("host/1"));
+        let status = async |slot| promptly(redlock.once("job").slot(slot).inspect()).await.expect("it runs");
+        assert_eq!(status("v1").await.done_by(), Some("host/1"));
+        assert_eq!(status("v2").await.unknown_until().is_some(), namespace == "unclean");
     }
 }

@@ -36,7 +36,16 @@ async fn describe(server: &Server, key: &str) -> Option<String> {
     let kind: String = server.type_in(&format!("TYPE {key}")).await;
     let pairs = async |command: String| {
         let pairs: BTreeMap<String, String> = server.type_in(&command).await;
-        pairs.iter().map(|(name, value)| format!("\n    {name} = {value}")).collect::<String>()
+        // A sweep writes this field by chance.
+        pairs
+            .iter()
+            .filter(|(name, _)| *name != "cursor")
+            .map(|(name, value)| match value.split_once(' ') {
+                // A record ends in the far future.
+                Some((_, value)) if name.contains("#done:") => format!("\n    {name} = <end> {value}"),
+                _ => format!("\n    {name} = {value}"),
+            })
+            .collect::<String>()
     };
     let content = match kind.as_str() {
         "none" => return None,
@@ -129,8 +138,9 @@ async fn waiting_servers_write_their_snapshot() {
     bootstrap_all(&former).await;
     let redlock = client(addresses()).await;
     promptly(redlock.reconfigure()).await.expect("all servers run");
-    let witness = "redlock#witness (string, expires) 0 0 <32 hex>\n";
-    assert_stored(&servers, &(include_str!("waiting.txt").repeat(3) + &witness.repeat(3))).await;
+    let ledger =
+        "redlock#held (hash, stays)\n    clean = 1\n    since = <microseconds>\n    witness = 0 <32 hex>\n";
+    assert_stored(&servers, &(ledger.repeat(3) + &include_str!("waiting.txt").repeat(3))).await;
 }
 
 #[tokio::test]

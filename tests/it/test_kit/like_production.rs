@@ -50,7 +50,10 @@ async fn restarted_node_in_memory_cannot_vote() {
 
 type Loss = fn(&MemoryNodes, usize);
 
-const EVICT: Loss = |nodes, node| nodes.evict(node, "a");
+const EVICT: Loss = |nodes, node| {
+    nodes.evict(node, "a");
+    nodes.evict_ledger(node);
+};
 
 const LOSSES: [Loss; 3] = [MemoryNodes::restart_empty, MemoryNodes::flush, EVICT];
 
@@ -74,7 +77,7 @@ async fn lock_that_nodes_in_memory_have_lost_has_one_holder() {
         assert!(two_hold(nodes(), |builder| builder.restart_protection(RestartProtection::Off), loss).await);
         assert!(two_hold(memory_nodes(3), identity, loss).await);
     }
-    assert!(two_hold(nodes(), RedlockBuilder::allow_eviction, EVICT).await);
+    assert!(!two_hold(memory_nodes(3), identity, |nodes, node| nodes.evict(node, "a")).await);
     assert!(two_hold(nodes(), identity, |nodes, node| nodes.lose_on(node, "a")).await);
 }
 
@@ -96,13 +99,13 @@ async fn nodes_that_lost_data_make_running_and_new_clients_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn bootstrap_ends_the_wait_after_a_flush_or_an_eviction() {
-    for (loss, cause) in [(MemoryNodes::flush as Loss, "FLUSHDB"), (EVICT, "allow_eviction")] {
+    for loss in [MemoryNodes::flush, EVICT] {
         let nodes = MemoryNodes::like_production(1, 1);
         let (redlock, operator) = (nodes.redlock(), nodes.redlock());
         drop(redlock.fenced_mutex("b").acquire().await.expect("free"));
         loss(&nodes, 0);
         let error = redlock.mutex("a").try_acquire().await.expect_err("the witness is young");
-        assert!(error.to_string().contains(cause), "{error}");
+        assert!(error.to_string().contains("has lost its ledger"), "{error}");
         redlock.fenced_mutex("b").try_acquire().await.expect_err("the witness is young");
         operator.bootstrap().await.expect("the node runs");
         assert!(redlock.mutex("a").try_acquire().await.expect("the node can vote").is_valid());

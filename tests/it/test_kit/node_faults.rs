@@ -220,13 +220,15 @@ async fn restart_without_data_loses_held_locks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn eviction_on_two_nodes_is_a_loss() {
+async fn evicted_key_and_ledger_on_two_nodes_are_a_loss() {
     let nodes = memory_nodes(3);
     let guard = nodes.redlock().mutex("a").ttl(secs(1)).acquire().await.expect("free");
     nodes.evict(0, "a");
     nodes.evict(2, "b"); // does not exist
-    assert_eq!(keys(&nodes), 2);
     nodes.evict(1, "a");
+    assert_eq!(keys(&nodes), 3, "the shadows stay");
+    nodes.evict_ledger(0);
+    nodes.evict_ledger(1);
     timeout(ms(700), guard.lost()).await.expect("the loss is reported at the next renewal");
     assert!(guard.remaining().is_zero());
     assert_eq!(keys(&nodes), 1, "the holder may still be stopping");

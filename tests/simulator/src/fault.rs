@@ -70,7 +70,7 @@ pub enum Fault {
     Evict(NodeIndex, Victim),
     /// A running node loses all its data (`FLUSHALL`).
     Flush(NodeIndex),
-    /// A program deletes the lock and the witness on one node with `DEL`, which the statistics do not show.
+    /// A program deletes the lock and the ledgers on one node with `DEL`, which the statistics do not show.
     Purge(NodeIndex),
     /// A node has a wrong record: its largest fencing token is the largest possible number.
     Corrupt(NodeIndex),
@@ -87,18 +87,27 @@ pub enum Fault {
 /// A key that a node can evict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Victim {
-    /// The lock key.
+    /// The lock key. Its shadow stays.
     Lock,
     /// The set of its readers.
     Readers,
     /// Its last fencing token.
     Token,
-    /// The record of the job.
+    /// The record of the job. Its shadow stays.
     Record,
     /// The marker of the namespace.
     Marker,
-    /// The witness of the namespace.
-    Witness,
+    /// The ledger of the namespace, with all shadows.
+    Ledger,
+    /// The ledger with the witness, if the clients [have another namespace](crate::scope::Scope::has_foreign_lock).
+    OwnLedger,
+}
+
+impl Victim {
+    /// Whether only the policies `allkeys-*` evict it.
+    pub(super) fn never_expires(self) -> bool {
+        matches!(self, Victim::Marker | Victim::Ledger | Victim::OwnLedger)
+    }
 }
 
 /// An assumption on which the guarantees depend.
@@ -120,8 +129,11 @@ impl Fault {
         }
     }
 
-    /// Whether the fault can remove a key from a node, or restore an old one.
+    /// Whether the fault can remove a key together with its shadow, or restore an old one.
     pub fn changes_memory(self) -> bool {
+        if let Fault::Evict(_, victim) = self {
+            return victim.never_expires();
+        }
         matches!(
             self,
             Fault::RestartEmpty(_)
@@ -133,7 +145,6 @@ impl Fault {
                 | Fault::Return(_)
                 | Fault::Replace(_)
                 | Fault::Resync(_)
-                | Fault::Evict(..)
                 | Fault::Flush(_)
                 | Fault::Purge(_)
                 | Fault::Delete
@@ -185,11 +196,11 @@ pub enum FaultClass {
     Deaths,
     /// Calls of `reconfigure`.
     Reconfigurations,
-    /// Eviction.
+    /// Eviction of keys and of ledgers.
     Eviction,
     /// FLUSHALL.
     Flushes,
-    /// `DEL` of the lock and the witness. Harmless to fenced locks, and to clients that have seen the witness.
+    /// `DEL` of the lock and the ledgers. Harmless to fenced locks, and to clients that have seen the witness.
     Purges,
     /// One node with a wrong fencing token.
     WrongTokens,
@@ -217,7 +228,7 @@ impl FaultClass {
         FaultClass::Eviction,
     ];
 
-    /// The same for clients with `allow_eviction`, which use no witness.
+    /// The same for clients that use no witness.
     pub const HARMLESS_WITHOUT_WITNESS: &[FaultClass] = FaultClass::HARMLESS.split_at(9).0;
 
     /// The same for their fenced locks, whose marker detects `FLUSHALL`.
@@ -277,7 +288,7 @@ impl fmt::Display for Fault {
             Fault::Reconfigure(client) => write!(f, "c{} calls reconfigure", client + 1),
             Fault::Evict(node, victim) => write!(f, "n{} evicts a key: {victim:?}", node + 1),
             Fault::Flush(node) => write!(f, "n{} is flushed", node + 1),
-            Fault::Purge(node) => write!(f, "n{} loses the lock and the witness in a DEL", node + 1),
+            Fault::Purge(node) => write!(f, "n{} loses the lock and the ledgers in a DEL", node + 1),
             Fault::Corrupt(node) => write!(f, "n{} has a wrong fencing token", node + 1),
             Fault::Delete => f.write_str("an operator deletes the lock everywhere"),
             Fault::JumpForward(node) => write!(f, "the clock of n{} jumps forward", node + 1),

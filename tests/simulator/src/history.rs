@@ -16,7 +16,7 @@ use super::world::{ClientIndex, Note, Span, Step, World};
 use crate::protocol::event::{Loss, Notice};
 use crate::protocol::once::{JobEnd, JobState};
 use crate::protocol::quorum::Quorum;
-use crate::protocol::readers::READERS;
+use crate::protocol::readers::{READERS, STAND_IN};
 use crate::protocol::reservation::is_reservation;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::voter::successor::LEFT_WITHIN;
@@ -321,6 +321,10 @@ const MOST_AT_ONCE: u32 = 10_000;
 /// Longer than the longest window of a reservation, also on a slow clock.
 const MAX_RESERVATION: Duration = Duration::from_millis(2_100);
 
+fn is_stand_in(value: &Value) -> bool {
+    value.as_bytes() == STAND_IN
+}
+
 /// A world that is checked after every step.
 struct Life {
     world: World,
@@ -414,6 +418,7 @@ impl Life {
         self.settle(bound)?;
         self.nothing_is_left()?;
         self.pass(bound, Span::Ttl)?;
+        self.begin_foreign_ledgers(bound)?;
         for client in 0..self.world.scope().clients {
             self.everything_works_for(client, bound)?;
         }
@@ -422,6 +427,19 @@ impl Life {
             self.calm_step(Step::Fault(Fault::Crash(node)))?;
         }
         self.everything_works_for(0, bound)
+    }
+
+    /// No look begins the ledger of a foreign lock. Only a vote does, so the first attempt after an eviction may fail.
+    fn begin_foreign_ledgers(&mut self, bound: Duration) -> Result<(), Violation> {
+        let scope = self.world.scope();
+        let first = (0..scope.clients).find(|client| self.world.is_alive(*client));
+        let Some(client) = first.filter(|_| scope.has_foreign_lock && self.world.memory_changed()) else {
+            return Ok(());
+        };
+        self.settle(bound)?;
+        self.calm_step(Step::Begin { client, wish: 0 })?;
+        self.settle(bound)?;
+        self.pass(bound, Span::Ttl)
     }
 
     /// An operator stops the clients with other settings than the first live one, and calls `reconfigure`.
@@ -509,14 +527,19 @@ impl Life {
     }
 
     /// Waits until `hold_at_least` is over, and then checks that no key is left. Keys that arrived too late to be released are
-    /// allowed. A reservation may stay until its window ends, because its waiter can be gone.
+    /// allowed. A reservation may stay until its window ends, because its waiter can be gone. The stand-in of evicted readers
+    /// may stay for a ttl.
     fn nothing_is_left(&mut self) -> Result<(), Violation> {
         self.pass(self.world.scope().longest_linger(), Span::Micros(100_000))?;
-        self.none_is_left(|value| !is_reservation(value))?;
+        self.none_is_left(|value| !is_reservation(value) && !is_stand_in(value))?;
+        if self.world.standing().iter().any(|(_, value, _)| is_stand_in(value)) {
+            let ttl = self.world.scope().max_ttl();
+            self.pass(ttl.as_duration() + self.world.scope().drift().allowance(ttl), Span::Micros(100_000))?;
+        }
         if self.world.standing().iter().any(|(_, value, _)| is_reservation(value)) {
             self.pass(MAX_RESERVATION, Span::Micros(100_000))?;
         }
-        self.none_is_left(is_reservation)
+        self.none_is_left(|value| is_reservation(value) || is_stand_in(value))
     }
 
     fn none_is_left(&self, is_checked: fn(&Value) -> bool) -> Result<(), Violation> {

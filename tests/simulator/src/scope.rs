@@ -72,11 +72,13 @@ pub struct Scope {
     pub forgets_releases: bool,
     /// Whether answers arrive at once, so that only commands are ever in flight.
     pub answers_at_once: bool,
-    /// Whether clients look at the witness. Otherwise they have `allow_eviction`.
+    /// Whether clients look at the witness, and answers carry doubts about their ledger. Real clients with protection always do.
     pub uses_witness: bool,
+    /// Whether the lock is in another namespace than the clients. Their witness then says nothing about its ledger.
+    pub has_foreign_lock: bool,
     /// Whether the timers of voters run. Otherwise, clients send no probes, and look only behind votes and in the calm phase.
     pub wakes_voters: bool,
-    /// Whether the nodes have no witness at the start. Otherwise they have an old one.
+    /// Whether the nodes have no ledger at the start. Otherwise they have old and clean ones.
     pub is_first_use: bool,
     /// Whether a look arrives in a step of its own, and not together with the command before it.
     pub splits_batches: bool,
@@ -242,6 +244,7 @@ impl Scope {
             wakes_voters: false,
             is_first_use: about_witness.percent(15),
             splits_batches: about_witness.percent(30),
+            has_foreign_lock: uses_witness && mutant.is_none() && about_witness.percent(30),
             connects_late,
             in_order: false,
             folds: false,
@@ -322,16 +325,20 @@ impl Scope {
         }
     }
 
-    /// The keys that a node can evict. Without a witness, only the lock matters.
+    /// The keys that a node can evict. Without a witness, only the lock and its ledger matter.
     pub(super) fn victims(&self) -> impl Iterator<Item = Victim> {
         let others: &[_] = match self.sort {
-            _ if !self.uses_witness => &[],
-            Sort::Plain => &[Victim::Witness],
-            Sort::Once { .. } => &[Victim::Witness, Victim::Record],
-            Sort::Fenced { .. } => &[Victim::Witness, Victim::Token, Victim::Marker],
+            Sort::Once { .. } if self.uses_witness => &[Victim::Record],
+            Sort::Fenced { .. } if self.uses_witness => &[Victim::Token, Victim::Marker],
+            _ => &[],
         };
         let readers = (self.readers > 0).then_some(Victim::Readers);
-        [Victim::Lock].into_iter().chain(others.iter().copied()).chain(readers)
+        let own_ledger = self.has_foreign_lock.then_some(Victim::OwnLedger);
+        [Victim::Lock, Victim::Ledger]
+            .into_iter()
+            .chain(others.iter().copied())
+            .chain(readers)
+            .chain(own_ledger)
     }
 
     /// Draws a scope in which most replies take longer than the node timeout. Nodes also stall, together or in turn, and connections
@@ -761,6 +768,8 @@ pub struct Small {
     pub sort: Sort,
     /// Whether clients look at the witness.
     pub uses_witness: bool,
+    /// Whether the lock is in another namespace than the clients.
+    pub has_foreign_lock: bool,
     /// Whether only one of several equivalent worlds is searched. Not possible with two attempts, because the second one asks the
     /// nodes in order.
     pub folds: bool,
@@ -787,6 +796,7 @@ impl Default for Small {
             faults: (Vec::new(), 0),
             sort: Sort::Plain,
             uses_witness: false,
+            has_foreign_lock: false,
             folds: true,
         }
     }
@@ -833,6 +843,7 @@ impl Small {
             mutant,
             forbids_two_holders: true,
             uses_witness: self.uses_witness,
+            has_foreign_lock: self.has_foreign_lock,
             wakes_voters: false,
             is_first_use: false,
             splits_batches: !self.answers_at_once,

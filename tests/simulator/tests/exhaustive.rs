@@ -84,15 +84,41 @@ fn losing(class: FaultClass) -> Small {
     Small { uses_witness: true, faults: (vec![class], 1), timers: false, ..Small::default() }
 }
 
+fn flushed() -> Small {
+    Small { answers_at_once: true, ..losing(FaultClass::Flushes) }
+}
+
+/// Two evictions, so that a node can lose both a key and the ledger with its shadow.
+fn evicting() -> Small {
+    Small { faults: (vec![FaultClass::Eviction], 2), answers_at_once: true, ..losing(FaultClass::Eviction) }
+}
+
+fn evicting_a_foreign_lock() -> Small {
+    Small { has_foreign_lock: true, ..evicting() }
+}
+
+/// Timers let the callers take their locks, and so begin their jobs.
+fn evicting_a_record() -> Small {
+    Small {
+        sort: Sort::Once { is_recorded_first: false },
+        timers: true,
+        length: Duration::ZERO,
+        ..evicting()
+    }
+}
+
 /// With a witness.
 #[rustfmt::skip]
 fn losses() -> Vec<Case> {
-    let at_once = |class| Small { answers_at_once: true, ..losing(class) };
     vec![
-        case("2 clients, 1 node that is flushed, no timers", 41_142, losing(FaultClass::Flushes)),
-        case("2 clients, 1 node that evicts, no timers", 60_268, losing(FaultClass::Eviction)),
-        case("2 clients, 1 node that evicts: fences, no timers, answers at once", 4_287,
-            Small { sort: fenced(&[0, 1], &[]), ..at_once(FaultClass::Eviction) }),
+        case("2 clients, 1 node that is flushed, no timers", 1_022_235, losing(FaultClass::Flushes)),
+        case("2 clients, 1 node that is flushed, no timers, answers at once", 1_235, flushed()),
+        case("2 clients, 1 node that evicts, no timers", 927_078, losing(FaultClass::Eviction)),
+        case("2 clients, 1 node that evicts twice, no timers, answers at once", 4_625, evicting()),
+        case("2 clients, 1 node that evicts twice: a foreign lock, no timers, answers at once", 8_044, evicting_a_foreign_lock()),
+        case("2 clients, 1 node that evicts twice: fences, no timers, answers at once", 21_583,
+            Small { sort: fenced(&[0, 1], &[]), ..evicting() }),
+        case("2 clients, 1 node that evicts twice: a job, no time, answers at once", 3_062, evicting_a_record()),
     ]
 }
 
@@ -285,10 +311,13 @@ fn heavy_search_finds_planted_mistakes() {
         (Mutant::ExtensionShortens, Small { extensions: 1, ..Small::default() }),
         (Mutant::RestartedNodeVotes, Small { faults: a_restart(), ..Small::default() }),
         (Mutant::WaitingNodeCounts, Small { faults: a_restart(), ..Small::default() }),
-        (Mutant::NoLookBehindVote, losing(FaultClass::Flushes)),
-        (Mutant::LookBeforeVote, losing(FaultClass::Eviction)),
-        (Mutant::EvictionsAreIgnored, losing(FaultClass::Eviction)),
-        (Mutant::YoungWitnessVotes, losing(FaultClass::Flushes)),
+        (Mutant::NoLookBehindVote, flushed()),
+        (Mutant::LookBeforeVote, flushed()),
+        (Mutant::ShadowIsIgnored, evicting()),
+        (Mutant::YoungLedgerVotes, evicting_a_foreign_lock()),
+        (Mutant::VerdictBeforeAnswer, evicting_a_foreign_lock()),
+        (Mutant::EvictedRecordIsMissing, evicting_a_record()),
+        (Mutant::YoungWitnessVotes, flushed()),
         (Mutant::HalfIsAMajority, Small { nodes: 2, ..Small::default() }),
         (Mutant::LateExtensionCounts, Small { clients: 1, ..renewing() }),
         (Mutant::SilenceIsANo, Small { clients: 1, breaks: 1, ..renewing() }),

@@ -275,7 +275,7 @@ impl Stage {
             }
         };
         let answer = match votes_from {
-            Some(votes_from) => NodeAnswer::new(answer, self.now, votes_from),
+            Some(votes_from) => NodeAnswer::from(answer).counting_from(self.now, votes_from),
             None => answer.into(),
         };
         Event::Answer { round, node, answer }

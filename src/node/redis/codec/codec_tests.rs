@@ -101,8 +101,9 @@ fn in_words(packed: &[u8]) -> String {
 #[test]
 fn acquire_sets_key_and_expiry_in_one_command() {
     let [acquire, ..] = commands();
-    let expected = "SET redlock:k 00000000000000000000000000000001:w NX PX 1000";
-    assert_eq!(text(&acquire, ScriptCall::EvalSha, WaitListAccess::Forbidden).trim_end(), expected);
+    let text = text(&acquire, ScriptCall::EvalSha, WaitListAccess::Forbidden);
+    let expected = "2 redlock:k redlock#held 1000 00000000000000000000000000000001:w";
+    assert_eq!(text.trim_end().splitn(3, ' ').nth(2), Some(expected));
 }
 
 #[test]
@@ -111,23 +112,31 @@ fn release_names_the_wait_list_only_if_it_is_needed() {
     let value = "00000000000000000000000000000001:w";
     let open = WaitListAccess::NotifiedOn("c");
     for (command, lists, expected) in [
-        (&release(NotifyNext::No), open, format!("1 redlock:k {value}")),
-        (&release(NotifyNext::Yes), open, format!("2 redlock:k redlock#wait:k {value} c")),
-        (&release(NotifyNext::ReportOnly), open, format!("2 redlock:k redlock#wait:k {value} c peek")),
+        (&release(NotifyNext::No), open, format!("2 redlock:k redlock#held {value}")),
+        (&release(NotifyNext::Yes), open, format!("3 redlock:k redlock#wait:k redlock#held {value} c")),
+        (
+            &release(NotifyNext::ReportOnly),
+            open,
+            format!("3 redlock:k redlock#wait:k redlock#held {value} c peek"),
+        ),
         (
             &release(NotifyNext::Yes),
             WaitListAccess::NotifyOthers("c"),
-            format!("2 redlock:k redlock#wait:k {value} c"),
+            format!("3 redlock:k redlock#wait:k redlock#held {value} c"),
         ),
-        (&release(NotifyNext::Yes), WaitListAccess::Forbidden, format!("1 redlock:k {value}")),
-        (&lingering(NotifyNext::Yes), open, format!("2 redlock:k redlock#wait:k {value} c  7")),
-        (&lingering(NotifyNext::ReportOnly), open, format!("2 redlock:k redlock#wait:k {value} c peek 7")),
-        (&lingering(NotifyNext::No), open, format!("1 redlock:k {value} c  7")),
-        (enlist, open, "2 redlock:k redlock#wait:k c 7000 3000".to_owned()),
-        (enlist, WaitListAccess::NotifyOthers("c"), "1 redlock:k".to_owned()),
-        (enlist, WaitListAccess::Forbidden, "1 redlock:k".to_owned()),
-        (&leave, open, "2 redlock:k redlock#wait:k  c leave".to_owned()),
-        (&leave, WaitListAccess::Forbidden, "1 redlock:k".to_owned()),
+        (&release(NotifyNext::Yes), WaitListAccess::Forbidden, format!("2 redlock:k redlock#held {value}")),
+        (&lingering(NotifyNext::Yes), open, format!("3 redlock:k redlock#wait:k redlock#held {value} c  7")),
+        (
+            &lingering(NotifyNext::ReportOnly),
+            open,
+            format!("3 redlock:k redlock#wait:k redlock#held {value} c peek 7"),
+        ),
+        (&lingering(NotifyNext::No), open, format!("2 redlock:k redlock#held {value} c  7")),
+        (enlist, open, "3 redlock:k redlock#wait:k redlock#held c 7000 3000".to_owned()),
+        (enlist, WaitListAccess::NotifyOthers("c"), "2 redlock:k redlock#held".to_owned()),
+        (enlist, WaitListAccess::Forbidden, "2 redlock:k redlock#held".to_owned()),
+        (&leave, open, "3 redlock:k redlock#wait:k redlock#held  c leave".to_owned()),
+        (&leave, WaitListAccess::Forbidden, "2 redlock:k redlock#held".to_owned()),
     ] {
         let text = text(command, ScriptCall::EvalSha, lists);
         let arguments: Vec<&str> = text.splitn(3, ' ').collect();
@@ -199,12 +208,12 @@ fn marker_arguments_come_last() {
     let [nonce, next_nonce] = ["0000000000000000000000000000000a", "0000000000000000000000000000000b"];
     let expected = [
         format!(
-            "3 redlock:k redlock#fence:k redlock#node 1000 3600000 600000000 {value} 33 p 3 {shared_config} n 5000 1000"
+            "4 redlock:k redlock#fence:k redlock#node redlock#held 1000 3600000 600000000 {value} 33 p 3 {shared_config} n 5000 1000"
         ),
         format!(
-            "3 redlock:k redlock#fence:k redlock#node {value} 33 3600000 1200000000 p 3 {shared_config} n 5000 0"
+            "4 redlock:k redlock#fence:k redlock#node redlock#held {value} 33 3600000 1200000000 p 3 {shared_config} n 5000 0"
         ),
-        format!("2 redlock:k redlock#node 1000 0 {value} p 3 {shared_config} n 5000 1000"),
+        format!("3 redlock:k redlock#node redlock#held 1000 0 {value} p 3 {shared_config} n 5000 1000"),
         format!("1 redlock#node p 3 {shared_config} n 5000 {nonce} 600000000 overrule"),
         format!("1 redlock#node p 3 {shared_config} n 5000 {next_nonce} 600000000 33 {nonce}"),
     ];
@@ -235,18 +244,22 @@ fn batch_names_all_keys_before_the_arguments() {
     let values = format!("{value} {value}");
     let marker = format!("p 3 {} n 5000 1000", shared_config().fingerprint());
     let [propose, _, extend_fenced, ..] = fenced_commands();
-    let waits = "4 redlock:a redlock:b redlock#wait:a redlock#wait:b";
-    let counters = "redlock#fence:a redlock#fence:b redlock#node";
+    let waits = "5 redlock:a redlock:b redlock#wait:a redlock#wait:b redlock#held";
+    let counters = "redlock#fence:a redlock#fence:b redlock#node redlock#held";
     let open = WaitListAccess::NotifiedOn("c");
     for (command, lists, expected) in [
         (release(NotifyNext::Yes), open, format!("{waits} c {values}")),
         (release(NotifyNext::Yes), WaitListAccess::NotifyOthers("c"), format!("{waits} c {values}")),
-        (commands()[1].clone(), open, format!("2 redlock:a redlock:b 1000 1 {values}")),
-        (extend_fenced, open, format!("3 redlock:a redlock:b redlock#node 1000 0 {values} {marker}")),
+        (commands()[1].clone(), open, format!("3 redlock:a redlock:b redlock#held 1000 1 {values}")),
+        (
+            extend_fenced,
+            open,
+            format!("4 redlock:a redlock:b redlock#node redlock#held 1000 0 {values} {marker}"),
+        ),
         (
             propose,
             open,
-            format!("5 redlock:a redlock:b {counters} 1000 3600000 600000000 {values} 33 33 {marker}"),
+            format!("6 redlock:a redlock:b {counters} 1000 3600000 600000000 {values} 33 33 {marker}"),
         ),
     ] {
         let mut packed = Vec::new();
@@ -296,19 +309,6 @@ fn batch_reply_is_split_into_one_answer_per_command() {
             let answer = decode(&command, reply, printable);
             assert_eq!(answer, DecodedReply::Answer(UNEXPECTED_REPLY.into()), "{nonsense:?}");
         }
-    }
-}
-
-#[test]
-fn marker_script_contains_the_plain_script() {
-    let together = include_str!("../scripts/release_batch.lua");
-    let fenced = concat!(include_str!("../scripts/settings.lua"), include_str!("../scripts/fenced.lua"));
-    for (script, body, frame, arguments) in [
-        (&EXTEND_FENCED, &EXTEND, fenced, "KEYS, ARGV, marker"),
-        (&RELEASE_BATCH, &RELEASE, together, "KEYS, ARGV"),
-    ] {
-        let inner = script.text.strip_suffix(frame).expect("the frame comes last");
-        assert_eq!(inner, format!("local function execute({arguments})\n{}end\n\n", body.text));
     }
 }
 
@@ -462,8 +462,8 @@ fn what_says(command: &Command, answer: &Answer) -> Option<Wire> {
         (Propose { .. }, Answer::GrantedWithToken) | (Raise { .. }, Answer::TokenRaised) => Wire::Int(1),
         (Propose { .. } | Raise { .. }, Answer::GrantedWithoutToken(counter)) => and(2, counter),
         (Propose { .. }, Answer::DeniedWithToken(counter)) => and(3, counter),
-        (Acquire { .. }, Answer::Granted) => Wire::Okay,
-        (Acquire { .. }, Answer::Denied) => Wire::Nil,
+        (Acquire { .. }, Answer::Granted) => Wire::Int(1),
+        (Acquire { .. }, Answer::Denied) => Wire::Int(-1),
         (Extend { .. }, Answer::Present) | (Release { .. }, Answer::Deleted { others_wait: false }) => {
             Wire::Int(1)
         }

@@ -7,6 +7,7 @@ use redis::Value as Wire;
 use super::errors::{is_unknown_script, refusal};
 use crate::protocol::fencing::marker::{Nonce, VoteCheck};
 use crate::protocol::fencing::token::FencingToken;
+use crate::protocol::ledger::{Doubt, LedgerId, Verdict};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{
     Answer, Command, KeyState, MarkerReport, NodeAnswer, Proclamation, QueueReport, Unknown, Value,
@@ -22,7 +23,34 @@ pub(crate) enum DecodedReply {
     NoScript,
 }
 
-/// Decodes the reply to a command. `show` prepares the text of an error for people.
+/// Separates the result of a script from what `dated.lua` has added.
+pub(crate) fn without_doubt(mut reply: Wire) -> (Wire, Option<Doubt>) {
+    if let Wire::Array(parts) = &mut reply
+        && let [Wire::BulkString(mark), Wire::Int(age), since, verdict, result] = &mut parts[..]
+        && mark == b"ledger"
+    {
+        let age = Duration::from_millis(u64::try_from(*age).unwrap_or(0));
+        return (std::mem::replace(result, Wire::Nil), doubt(age, since, verdict));
+    }
+    (reply, None)
+}
+
+/// Parses the fields `since` and `clean` of a ledger.
+pub(crate) fn doubt(age: Duration, since: &Wire, verdict: &Wire) -> Option<Doubt> {
+    let verdict = match verdict {
+        Wire::BulkString(text) => Some(if text == b"1" { Verdict::Clean } else { Verdict::Unclean }),
+        _ => None,
+    };
+    Doubt::of(age, micros(since).map(LedgerId), verdict)
+}
+
+/// Parses a time of the server.
+pub(crate) fn micros(reply: &Wire) -> Option<u64> {
+    let Wire::BulkString(text) = reply else { return None };
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// Decodes the reply to a command, [without its doubt](without_doubt). `show` prepares the text of an error for people.
 pub(crate) fn decode(command: &Command, reply: Wire, show: impl Fn(&str) -> String) -> DecodedReply {
     if is_unknown_script(&reply) {
         return DecodedReply::NoScript;
@@ -143,13 +171,8 @@ fn counter(parts: &[Wire]) -> Option<(i64, FencingToken)> {
 
 fn decode_plain(command: &Command, reply: Wire) -> Answer {
     match (command, reply) {
-        (Command::Acquire { key, .. }, reply) if key.is_shared() => match reply {
-            Wire::Int(1 | 2) => Answer::Granted,
-            Wire::Int(-1) => Answer::Denied,
-            _ => UNEXPECTED_REPLY,
-        },
-        (Command::Acquire { .. }, Wire::Okay) => Answer::Granted,
-        (Command::Acquire { .. }, Wire::Nil) => Answer::Denied,
+        (Command::Acquire { .. }, Wire::Int(1)) => Answer::Granted,
+        (Command::Acquire { .. }, Wire::Int(-1)) => Answer::Denied,
         (Command::Propose { .. }, Wire::Int(1)) => Answer::GrantedWithToken,
         (Command::Propose { .. }, Wire::Array(parts)) => match counter(&parts) {
             Some((2, counter)) => Answer::GrantedWithoutToken(counter),
@@ -191,7 +214,7 @@ fn decode_plain(command: &Command, reply: Wire) -> Answer {
         (Command::Follow { .. }, reply) => followed(reply).unwrap_or(UNEXPECTED_REPLY),
         (Command::Inspect { .. }, reply) => sighting(&reply).map_or(UNEXPECTED_REPLY, Answer::Seen),
         (Command::Exists { .. }, Wire::Int(-2)) => Answer::Missing,
-        (Command::Exists { .. }, Wire::Int(-1..)) => Answer::Foreign,
+        (Command::Exists { .. }, Wire::Int(0)) => Answer::Foreign,
         (Command::Remove { .. }, reply) => sighting(&reply).map_or(UNEXPECTED_REPLY, Answer::Removed),
         _ => UNEXPECTED_REPLY,
     }

@@ -1,7 +1,7 @@
 //! Encodes the commands of the protocol for a server, alone or in batches.
 
 use crate::node::redis::scripts::{
-    ACQUIRE_IN_TURN, ENQUEUE, EXISTS_BATCH, EXTEND, EXTEND_FENCED, INSPECT, JOIN_BATCH, JOIN_WAIT_LIST,
+    ACQUIRE, ACQUIRE_IN_TURN, ENQUEUE, EXISTS, EXTEND, EXTEND_FENCED, INSPECT, JOIN_BATCH, JOIN_WAIT_LIST,
     LEAVE_BATCH, MARKER, PROCLAIM, PROPOSE, PROPOSE_IN_TURN, RAISE, READERS, RELEASE, RELEASE_BATCH, REMOVE,
     Script, ScriptCall,
 };
@@ -17,8 +17,8 @@ use crate::protocol::wire::{Command, Intent, Key, NotifyNext, Value};
 /// A flag of `enqueue.lua`.
 const CANNOT_BE_NOTIFIED: u64 = 64;
 
-/// The key and the arguments that `fenced.lua` needs in addition, to check whether the server can vote. Plain
-/// locks need none.
+/// The last keys and arguments of a vote: the ledger, and what `fenced.lua` needs to check whether the server can
+/// vote.
 #[derive(Clone, Copy)]
 struct MarkerArguments<'a> {
     vote_check: VoteCheck,
@@ -29,8 +29,8 @@ impl MarkerArguments<'_> {
     /// Returns the number of additional keys and arguments.
     fn size(self) -> (usize, usize) {
         match self.vote_check {
-            VoteCheck::ByClient => (0, 0),
-            VoteCheck::ByMarker(_) => (1, 6),
+            VoteCheck::ByClient => (1, 0),
+            VoteCheck::ByMarker(_) => (2, 6),
         }
     }
 
@@ -41,10 +41,11 @@ impl MarkerArguments<'_> {
         }
     }
 
-    fn key(self, key: &Key, out: &mut Writer<'_>) {
+    fn keys(self, key: &Key, out: &mut Writer<'_>) {
         if let VoteCheck::ByMarker(_) = self.vote_check {
             out.parts(&key.marker());
         }
+        out.parts(&key.ledger());
     }
 
     fn arguments(self, ttl: Ttl, out: &mut Writer<'_>) {
@@ -121,25 +122,21 @@ pub(crate) fn encode(
         }
         Command::Acquire { key, value, ttl } if key.is_in_turn() && !channel.is_empty() => {
             ACQUIRE_IN_TURN.call_on_list(key, call, 3, out);
-            out.part(value.as_bytes());
             out.number(ttl.as_millis());
+            out.part(value.as_bytes());
             out.part(channel.as_bytes());
         }
-        Command::Acquire { key, value, ttl } => {
-            out.write_raw(b"*6\r\n$3\r\nSET\r\n");
-            out.part(key.as_bytes());
-            out.part(value.as_bytes());
-            out.write_raw(b"$2\r\nNX\r\n$2\r\nPX\r\n");
-            out.number(ttl.as_millis());
-        }
-        Command::Extend { .. } | Command::Propose { .. } => {
+        Command::Acquire { .. }
+        | Command::Extend { .. }
+        | Command::Propose { .. }
+        | Command::Exists { .. } => {
             encode_batch(std::iter::once(command), call, lists, server, out);
         }
         Command::Raise { key, value, fence, .. } => {
             RAISE.call(call, 2 + more_keys, 4 + more_arguments, out);
             out.part(key.as_bytes());
             out.parts(&key.fence_counter());
-            marker_check.key(key, out);
+            marker_check.keys(key, out);
             out.part(value.as_bytes());
             out.number(fence.as_u64());
             out.number(COUNTER_TTL.as_millis() as u64);
@@ -171,11 +168,12 @@ pub(crate) fn encode(
                 (true, ..) => 2,
                 _ => 1,
             };
-            RELEASE.call(call, 1 + usize::from(has_list), arguments, out);
+            RELEASE.call(call, 2 + usize::from(has_list), arguments, out);
             out.part(key.as_bytes());
             if has_list {
                 out.parts(&key.wait_list());
             }
+            out.parts(&key.ledger());
             out.part(value.as_bytes());
             // Arguments have fixed positions. So those before the last one must be present, even if they are
             // empty.
@@ -205,11 +203,9 @@ pub(crate) fn encode(
             RELEASE.call_on_list(key, call, 3, out);
             wait_list_arguments(command, channel, out);
         }
-        // Each lock needs the ACL permission for `PTTL` anyway, but not for `EXISTS`.
-        Command::Exists { key } => {
-            out.command(2);
-            out.part(b"PTTL");
-            out.part(key.as_bytes());
+        Command::Inspect { key } if command.needs_witness() => {
+            INSPECT.call_on(key, call, 1, out);
+            out.part(if key.adopts() { b"adopt" } else { b"date" });
         }
         Command::Inspect { key }
         | Command::JoinWaitList { key, .. }
@@ -218,20 +214,34 @@ pub(crate) fn encode(
             INSPECT.call_on(key, call, 0, out);
         }
         Command::Proclaim { key, value, said, ttl } => {
-            PROCLAIM.call(call, 2, 3, out);
+            PROCLAIM.call(call, 3, 3, out);
             out.part(key.as_bytes());
             out.parts(&key.proclamation_key());
+            out.parts(&key.ledger());
             out.part(value.as_bytes());
             out.part(said.as_bytes());
             out.number(ttl.as_millis());
         }
         Command::Follow { key } => {
-            INSPECT.call(call, 2, 0, out);
+            INSPECT.call(call, 3, 0, out);
             out.part(key.as_bytes());
             out.parts(&key.proclamation_key());
+            out.parts(&key.ledger());
         }
         Command::Remove { key } => REMOVE.call_on(key, call, 0, out),
     }
+}
+
+/// Encodes the write that precedes a command that [writes a record](Command::writes_record). Redis 7.0 and Valkey
+/// drop a script with two writes from their log if the user `default` has no permissions, and the job would run
+/// again after a restart. They keep a single write. The script then adds the shadow, and its reply counts.
+pub(crate) fn encode_record(command: &Command, out: &mut Writer<'_>) {
+    let Command::Extend { key, value, ttl, .. } = command else { return };
+    out.command(6);
+    for part in [b"SET", key.as_bytes(), value.as_bytes(), b"NX", b"PX"] {
+        out.part(part);
+    }
+    out.number(ttl.as_millis());
 }
 
 /// Writes the three arguments of the script that joins or leaves a wait list.
@@ -249,6 +259,9 @@ fn wait_list_arguments(command: &Command, channel: &str, out: &mut Writer<'_>) {
 /// locks of one namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchKind {
+    Acquire {
+        ttl: Ttl,
+    },
     /// A release without any other options.
     Release,
     Extend {
@@ -276,6 +289,7 @@ impl BatchKind {
     pub(crate) fn of(command: &Command) -> Option<BatchKind> {
         match command {
             _ if command.key().is_shared() => None,
+            Command::Acquire { ttl, .. } => Some(BatchKind::Acquire { ttl: *ttl }),
             Command::Release { linger: Ttl::ZERO, notify: NotifyNext::Yes, .. } => Some(BatchKind::Release),
             Command::Extend { key, ttl, restore_missing, vote_check, .. } => Some(BatchKind::Extend {
                 ttl: *ttl,
@@ -306,17 +320,25 @@ pub(crate) fn encode_batch<'a>(
     let Some(first) = commands.clone().next() else { return };
     let marker_check = MarkerArguments { vote_check: first.vote_check(), server };
     let (more_keys, more_arguments) = marker_check.size();
-    let length = commands.len();
+    let (length, ledger) = (commands.len(), first.key().ledger());
     let keys = commands.clone().map(Command::key);
     let values = commands.clone().filter_map(|command| match command {
         Command::Release { value, .. } => Some(value),
         _ => command.written_value(),
     });
     match BatchKind::of(first).expect("only such commands are put together") {
+        BatchKind::Acquire { ttl } => {
+            ACQUIRE.call(call, length + 1, 1 + length, out);
+            keys.for_each(|key| out.part(key.as_bytes()));
+            out.parts(&ledger);
+            out.number(ttl.as_millis());
+            values.for_each(|value| out.part(value.as_bytes()));
+        }
         BatchKind::Release => {
-            RELEASE_BATCH.call(call, 2 * length, 1 + length, out);
+            RELEASE_BATCH.call(call, 2 * length + 1, 1 + length, out);
             keys.clone().for_each(|key| out.part(key.as_bytes()));
             keys.for_each(|key| out.parts(&key.wait_list()));
+            out.parts(&ledger);
             out.part(lists.channel().as_bytes());
             values.for_each(|value| out.part(value.as_bytes()));
         }
@@ -324,7 +346,7 @@ pub(crate) fn encode_batch<'a>(
             let script = marker_check.choose(&EXTEND, &EXTEND_FENCED);
             script.call(call, length + more_keys, 2 + length + more_arguments, out);
             keys.for_each(|key| out.part(key.as_bytes()));
-            marker_check.key(first.key(), out);
+            marker_check.keys(first.key(), out);
             out.number(ttl.as_millis());
             out.number(if is_forced { 2 } else { u64::from(restore_missing) });
             values.for_each(|value| out.part(value.as_bytes()));
@@ -340,7 +362,7 @@ pub(crate) fn encode_batch<'a>(
             if is_in_turn {
                 out.parts(&first.key().wait_list());
             }
-            marker_check.key(first.key(), out);
+            marker_check.keys(first.key(), out);
             out.number(ttl.as_millis());
             out.number(COUNTER_TTL.as_millis() as u64);
             out.number(FURTHEST_AHEAD.as_micros() as u64);
@@ -356,16 +378,18 @@ pub(crate) fn encode_batch<'a>(
             marker_check.arguments(ttl, out);
         }
         BatchKind::Poll(PollKind::Exists) => {
-            EXISTS_BATCH.call(call, length, 0, out);
+            EXISTS.call(call, length + 1, 0, out);
             keys.for_each(|key| out.part(key.as_bytes()));
+            out.parts(&ledger);
         }
         BatchKind::Poll(kind) => {
             let script = if kind == PollKind::JoinWaitList { &JOIN_BATCH } else { &LEAVE_BATCH };
-            script.call(call, 2 * length, 3 * length, out);
+            script.call(call, 2 * length + 1, 3 * length, out);
             for key in keys {
                 out.part(key.as_bytes());
                 out.parts(&key.wait_list());
             }
+            out.parts(&ledger);
             commands.for_each(|command| wait_list_arguments(command, lists.channel(), out));
         }
     }
@@ -381,13 +405,14 @@ fn call_readers_script(
     (action, value, ttl): (&str, &Value, Ttl),
     out: &mut Writer<'_>,
 ) {
-    READERS.call(call, 2 + usize::from(gate.is_some()) + usize::from(has_list), 3, out);
+    READERS.call(call, 3 + usize::from(gate.is_some()) + usize::from(has_list), 3, out);
     out.part(key.as_bytes());
     out.parts(&key.readers());
     gate.into_iter().for_each(|gate| out.part(gate.as_bytes()));
     if has_list {
         out.parts(&key.wait_list());
     }
+    out.parts(&key.ledger());
     out.part(action.as_bytes());
     out.part(value.as_bytes());
     out.number(ttl.as_millis());

@@ -15,11 +15,13 @@ use crate::protocol::quorum::Quorum;
 use crate::protocol::time::Ttl;
 
 /// In milliseconds. No key expires during a test.
-const HOUR: &str = "3600000";
+pub(super) const HOUR: &str = "3600000";
 
 /// Stored times, in milliseconds since 1970.
 const PAST: u64 = 1_000;
 const FUTURE: u64 = 9_000_000_000_000;
+
+pub(super) const NIL: &str = "nil";
 
 const CAN_VOTE: &str = "1";
 const CANNOT_VOTE: &str = "0";
@@ -30,12 +32,18 @@ const NONCE: usize = 1;
 const AGE: usize = 4;
 const FOREIGN_LOCKS: usize = 5;
 
-fn eval(script: &Script, keys: &[&str], arguments: &[&str]) -> redis::Cmd {
-    redis::cmd("EVAL").arg(script.text).arg(keys.len()).arg(keys).arg(arguments).clone()
+/// The harness has stored that it is clean.
+pub(super) const LEDGER: &str = "redlock#held";
+
+/// Passes the ledger, too, if the script needs one.
+pub(super) fn eval(script: &Script, keys: &[&str], arguments: &[&str]) -> redis::Cmd {
+    let ledger = script.text().starts_with("local LEDGER").then_some(LEDGER);
+    let keys: Vec<_> = keys.iter().copied().chain(ledger).collect();
+    redis::cmd("EVAL").arg(script.text()).arg(keys.len()).arg(keys).arg(arguments).clone()
 }
 
 /// Returns the reply as a flat list, or the code of its error.
-async fn run(server: &Server, script: &Script, keys: &[&str], arguments: &[&str]) -> Vec<String> {
+pub(super) async fn run(server: &Server, script: &Script, keys: &[&str], arguments: &[&str]) -> Vec<String> {
     match server.try_ask(&eval(script, keys, arguments)).await {
         Ok(reply) => flatten(reply),
         Err(error) => vec![error.code().expect("an error of the server").to_owned()],
@@ -45,6 +53,7 @@ async fn run(server: &Server, script: &Script, keys: &[&str], arguments: &[&str]
 fn flatten(reply: Wire) -> Vec<String> {
     match reply {
         Wire::Array(parts) => parts.into_iter().flat_map(flatten).collect(),
+        Wire::Nil => vec![NIL.to_owned()],
         part => vec![redis::from_redis_value(part).expect("a number or a string")],
     }
 }
@@ -265,7 +274,7 @@ async fn counters_and_lists_of_readers_expire() {
     let server = Server::start().await;
     let client = Client::of(&server);
     for (token, result) in [("0", Err("0".into())), ("10", Ok(()))] {
-        server.delete("lock").await;
+        run(&server, &REMOVE, &["lock"], &[]).await;
         assert_eq!(client.propose(token).await, result);
         assert!(server.expiry("counter").await.is_some(), "after {token}");
     }
@@ -333,6 +342,8 @@ async fn extended_key_is_still_tracked() {
     let mut holder = client.get_connection_with_timeout(PROMPT).expect("a connection");
     redis::cmd("CLIENT").arg(&["TRACKING", "ON", "NOLOOP"]).exec(&mut holder).expect("tracking");
     eval(&EXTEND, &["lock"], &[HOUR, "0", "me"]).exec(&mut holder).expect("an extension");
+    // Some versions track the ledger, too.
+    server.type_in::<()>(&format!("HSET {LEDGER} cursor 0")).await;
     assert_eq!(server.info("stats", "tracking_total_keys").await, "1");
 }
 

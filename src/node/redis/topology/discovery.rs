@@ -71,7 +71,7 @@ impl ConfirmedMaster {
         timeouts: Timeouts,
         notifications: &Notifications,
     ) -> Result<Self, HandshakeError> {
-        let mut group = Group::new(directory, timeouts, notifications.marker().into());
+        let mut group = Group::new(directory, timeouts, notifications.any_lock().marker().concat().into());
         let found = async {
             loop {
                 match group.settled_master() {

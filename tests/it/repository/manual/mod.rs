@@ -109,12 +109,14 @@ mod tutorial {
     }
 
     #[tokio::test]
-    async fn deleted_key_ends_the_program_with_the_displayed_error() {
+    async fn released_lock_ends_the_program_with_the_displayed_error() {
         let (cluster, page) = (Cluster::start(1).await, read("docs/tutorial.md"));
-        let key = page.lines().find_map(|line| line.strip_prefix("redis-cli -p 7001 DEL "));
+        let name =
+            page.lines().find_map(|line| line.split_once(" redlock release ")?.1.strip_suffix(" --yes"));
         let mut program = Program::start("tutorial", &cluster.addresses()[0]);
         program.prints("writing page 1").await;
-        cluster.delete(key.expect("the command in the tutorial")).await;
+        let lock = cluster.redlock().await.mutex(name.expect("the command in the tutorial"));
+        lock.force_release().await.expect("the server runs");
         program.prints(blocks(&page, "```text\n")[0].trim_end_matches(['.', '\n'])).await;
     }
 

@@ -149,7 +149,7 @@ async fn two_short_mistakes_cost_no_wait_list() {
 /// The user lacks the wait lists of `shop` on purpose. Nobody reads the reply to the last release.
 #[tokio::test]
 async fn user_without_wait_lists_probes_once_and_leaves_no_key() {
-    const RESTRICTED: &str = "ACL SETUSER locks resetkeys ~redlock#* ~shop:*";
+    const RESTRICTED: &str = "ACL SETUSER locks resetkeys ~redlock#* ~shop:* ~shop#held";
     let cluster = Arc::new(Cluster::start(1).await);
     let servers = cluster.clone();
     let program = move || async move {
@@ -176,6 +176,7 @@ async fn user_without_wait_lists_probes_once_and_leaves_no_key() {
 /// No script of the user may use the wait lists of `shop`. An operator adds the `later` rules after the connect.
 async fn assert_probes_once(rules: String, later: &'static str) {
     let cluster = Arc::new(server_with_scripts().await);
+    cluster.servers[0].age("shop", LONG_TTL).await;
     cluster.servers[0].type_in::<()>(&format!("ACL SETUSER locks {rules}")).await;
     let servers = cluster.clone();
     let program = move || async move {
@@ -197,7 +198,7 @@ async fn probe_ends_if_scripts_and_commands_have_other_permissions() {
     for scripts in SCRIPT_RULES {
         assert_probes_once(
             format!("{scripts} ~shop:* ~shop#*"),
-            "resetkeys ~shop:* ~redlock#witness -@sortedset",
+            "resetkeys ~shop:* ~shop#held ~redlock#held -@sortedset",
         )
         .await;
         // It has neither selectors nor write-only keys.
@@ -205,9 +206,9 @@ async fn probe_ends_if_scripts_and_commands_have_other_permissions() {
             continue;
         }
         for keys in [
-            "~shop:* %W~shop#*".to_owned(),
-            format!("(~shop:* +@all {scripts}) (~shop#* +@all {scripts})"),
-            format!("(~shop:* +@all {scripts} -zrem)"),
+            "~shop:* ~shop#held %W~shop#*".to_owned(),
+            format!("(~shop:* ~shop#held +@all {scripts}) (~shop#* +@all {scripts})"),
+            format!("(~shop:* ~shop#held +@all {scripts} -zrem)"),
         ] {
             assert_probes_once(format!("{scripts} {keys}"), "").await;
         }
@@ -237,5 +238,5 @@ async fn rules_for_called_scripts() -> String {
 async fn probe_ends_if_only_listed_scripts_may_run() {
     let scripts = rules_for_called_scripts().await;
     let rules = format!("-eval -evalsha -script {scripts} ~shop:* ~shop#*");
-    assert_probes_once(rules, "resetkeys ~shop:* ~redlock#witness").await;
+    assert_probes_once(rules, "resetkeys ~shop:* ~shop#held ~redlock#held").await;
 }

@@ -7,16 +7,23 @@ impl Store {
         (marker.high_water, marker.floor) = (FencingToken::LAST, FencingToken::LAST);
     }
 
-    /// Removes one of the keys that belong to a lock.
-    pub fn evict(&mut self, key: &Key, victim: crate::fault::Victim) {
-        use crate::fault::Victim;
-        match victim {
-            Victim::Lock | Victim::Record => _ = self.entries.remove(key),
-            Victim::Readers => _ = self.readers.remove(key),
-            Victim::Token => _ = self.counters.remove(key),
-            Victim::Marker => _ = self.markers.remove(key.namespace()),
-            Victim::Witness => _ = self.witnesses.remove(key.namespace()),
-        }
+    /// Removes the last fencing token of a lock.
+    pub fn evict_counter(&mut self, key: &Key) {
+        self.counters.remove(key);
+    }
+
+    pub fn has_shadow(&self, key: &Key) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.stored != Stored::Key)
+    }
+
+    /// Takes an evicted set of readers as an empty one.
+    pub fn assume_no_readers(&mut self, key: &Key) {
+        self.readers.entry(key.clone()).or_default();
+    }
+
+    /// Lets clients judge each ledger again.
+    pub fn forget_verdicts(&mut self) {
+        self.ledgers.values_mut().for_each(|header| header.verdict = None);
     }
 
     /// Whether the node has a record that the namespace of a key is in use.

@@ -272,11 +272,15 @@ impl NamelessHash for Server {
             precision: _,
             // Only clients with a witness, and those of a promoted master, ask for it.
             dated: _,
+            // Worlds with evictions are not folded.
+            policy: _,
+            own_namespace: _,
             // Worlds in which addresses move are not folded.
             former_history: _,
             shared_history: _,
             beside: _,
             had_record: _,
+            may_lack_record: _,
             late: _,
         } = self;
         (dial, up, stalled, full, boot, process, history).hash(&mut all);

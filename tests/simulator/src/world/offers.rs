@@ -298,6 +298,12 @@ impl World {
             for expires_at in server.store.ends() {
                 consider(server.dial.when(expires_at));
             }
+            // No wait of a client shows when this ledger is old.
+            if self.scope.has_foreign_lock
+                && let Some(header) = server.store.header(Self::NAMESPACE.as_bytes())
+            {
+                consider(server.dial.when(header.since + self.scope.max_ttl().as_duration()));
+            }
         }
         (next < Instant::NEVER).then_some(next)
     }

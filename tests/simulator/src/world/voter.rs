@@ -6,6 +6,7 @@ use super::network::{Reply, Request, Sent};
 use super::server::Server;
 use super::{ClientIndex, WireId, World};
 use crate::mutant::Mutant;
+use crate::protocol::ledger::Judgment;
 use crate::protocol::time::Instant;
 use crate::protocol::voter::facts::Promotion;
 use crate::protocol::voter::messages::{Check, Greeting, Input, Output};
@@ -17,15 +18,17 @@ use crate::protocol::wire::{LeaseId, NodeIndex};
 #[derive(Clone, Hash)]
 pub(super) enum Question {
     /// The first command of a check with a replacement. Its reply tells a client nothing.
-    Replace(Box<Replacement>, LeaseId),
+    Replace(Replacement, LeaseId),
     Read(Check),
+    Store(Judgment),
     DateMaster,
 }
 
 impl Server {
     pub(super) fn model(&mut self, time: Instant) -> ServerModel<'_> {
-        let (facts, statistics) = (self.facts(time), self.statistics);
-        ServerModel { store: &mut self.store, namespace: World::NAMESPACE, time, facts, statistics }
+        let Server { statistics, policy, own_namespace, .. } = *self;
+        let facts = self.facts(time);
+        ServerModel { store: &mut self.store, namespace: own_namespace, time, facts, statistics, policy }
     }
 
     pub(super) fn greeting(&mut self, time: Instant, has_look: bool, opened_at: Instant) -> Greeting {
@@ -42,10 +45,14 @@ impl Server {
     pub(super) fn answer(&mut self, time: Instant, question: Question) -> Option<Reply> {
         match question {
             Question::Replace(replacement, id) => {
-                self.model(time).replace(&replacement, id, time);
+                self.model(time).replace(replacement, id, time);
                 None
             }
             Question::Read(check) => Some(Reply::Checked(self.model(time).read(&check))),
+            Question::Store(judgment) => {
+                self.model(time).store_verdict(&judgment);
+                None
+            }
             Question::DateMaster => Some(Reply::Dated(self.date(time))),
         }
     }
@@ -70,7 +77,7 @@ impl World {
         voter.handle(now, input, &mut outputs);
         // Checks come first, because a claim sends further commands when it gets its answer.
         let (questions, others): (Vec<_>, _) =
-            outputs.into_iter().partition(|output| matches!(output, Output::Ask(_)));
+            outputs.into_iter().partition(|output| matches!(output, Output::Ask(_) | Output::Store(_)));
         for output in questions.into_iter().chain(others) {
             self.execute_output(id, output);
         }
@@ -92,10 +99,13 @@ impl World {
                     let link = &mut self.clients[id.client].links[id.node];
                     link.witnesses += 1;
                     let random = LeaseId((id.client as u128 + 1) << 32 | u128::from(link.witnesses));
-                    self.ask(id, Question::Replace(replacement.clone(), random));
+                    self.ask(id, Question::Replace(*replacement, random));
                 }
                 self.ask(id, Question::Read(check));
             }
+            Output::Store(judgment) => self.ask(id, Question::Store(judgment)),
+            // A simulated store has no ended shadows.
+            Output::Sweep => {}
             Output::DateMaster => self.ask(id, Question::DateMaster),
             Output::Probe => self.start_probe(id),
             Output::Deliver => {

@@ -183,7 +183,8 @@ fn node_at(member: &Fake) -> Arc<NodeContext> {
 /// Returns when each server has answered.
 async fn ask_all(node: &NodeContext) -> Group {
     let directory = node.target.directory().expect("no fixed address");
-    let mut group = Group::new(directory, node.timeouts, node.notifications.marker().into());
+    let mut group =
+        Group::new(directory, node.timeouts, node.notifications.any_lock().marker().concat().into());
     while !group.unheard.is_empty() {
         promptly(group.next_answer()).await;
     }

@@ -7,13 +7,15 @@ use redis::Value as Wire;
 
 use super::questions;
 use crate::node::redis::transport::link::Link;
+use crate::protocol::ledger::Judgment;
 use crate::protocol::voter::messages::{Check, CheckReply};
 
 /// `T` is an answer.
 pub(crate) struct Checks<T> {
-    key: Vec<u8>,
-    /// The encoded commands of a quick check, which follows most votes.
-    quick_commands: [Vec<u8>; 2],
+    /// The client's own.
+    ledger: Vec<u8>,
+    /// The encoded quick check, which follows most votes.
+    quick_check: Vec<u8>,
     /// The votes that wait for a check, and the answers behind them.
     held: VecDeque<T>,
     /// The answers whose check has arrived. No reply is read before they are delivered.
@@ -25,10 +27,10 @@ pub(crate) struct Checks<T> {
 }
 
 impl<T> Checks<T> {
-    pub(crate) fn new(key: Vec<u8>) -> Self {
+    pub(crate) fn new(ledger: Vec<u8>) -> Self {
         Checks {
-            quick_commands: questions::quick_check(&key).map(|command| command.get_packed_command()),
-            key,
+            quick_check: questions::quick_check(&ledger).get_packed_command(),
+            ledger,
             held: VecDeque::new(),
             decided: VecDeque::new(),
             in_flight: VecDeque::new(),
@@ -65,23 +67,28 @@ impl<T> Checks<T> {
     }
 
     pub(crate) fn write(&mut self, check: Check, link: &mut Link) {
-        let count = if let Check::Quick { has_evictions } = check {
-            let commands = &self.quick_commands[..=usize::from(has_evictions)];
-            commands.iter().for_each(|command| link.connection.outgoing().extend_from_slice(command));
-            commands.len()
+        let count = if check == Check::Quick {
+            link.connection.outgoing().extend_from_slice(&self.quick_check);
+            1
         } else {
-            let commands = questions::encode(&check, &self.key, link);
+            let commands = questions::encode(&check, &self.ledger, link);
             link.connection.outgoing().extend(commands.get_packed_pipeline());
             commands.len()
         };
         self.in_flight.push_back((check, count));
     }
 
+    /// Writes a command with one reply, which the caller must ignore.
+    pub(crate) fn write_verdict(&self, judgment: &Judgment, link: &mut Link) {
+        let command = questions::store(judgment, &self.ledger, link);
+        link.connection.outgoing().extend(command.get_packed_command());
+    }
+
     /// Takes a reply to the oldest check. Returns `None` if that has further replies.
     pub(crate) fn receive(&mut self, reply: Wire, link: &Link) -> Option<CheckReply> {
         self.replies.push(reply);
         let (check, _) = self.in_flight.pop_front_if(|(_, count)| *count == self.replies.len())?;
-        let reply = questions::decode(&check, &self.replies, &self.key, link);
+        let reply = questions::decode(&check, &self.replies, &self.ledger, link);
         self.replies.clear();
         Some(reply)
     }
