@@ -1,5 +1,5 @@
 //! `cargo bench --bench held`: what held locks cost, and how many one client can hold through a fault. Takes about ten minutes.
-//! With a number, as in `-- 150000`, it only holds so many locks through the restart of a server.
+//! With a number, as in `-- 80000`, it only holds so many locks through the restart of a server.
 
 use std::time::{Duration, Instant};
 
