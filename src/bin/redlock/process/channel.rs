@@ -70,7 +70,7 @@ pub(crate) enum Report {
     },
     /// This signal has suspended the first process.
     Suspended(i32),
-    /// A terminal or a service manager has signalled the program directly.
+    /// A terminal, a service manager or an operator has signalled the program directly.
     Interrupted,
     /// The watchdog has got a signal. It is a stop if the command has got it, too, unlike a script's `kill 0`.
     Signalled,

@@ -42,6 +42,11 @@ impl Signals {
         Signals(handled.chain(always).map(|&kind| (kind, handle(kind))).collect())
     }
 
+    /// Returns the [`INTERRUPTING`] signals that are not ignored.
+    pub(crate) fn interrupting(&self) -> Vec<Signal> {
+        self.0.iter().map(|(kind, _)| *kind).filter(|kind| INTERRUPTING.contains(kind)).collect()
+    }
+
     /// Returns the signals that this process has got before the call. For [`INTERRUPTING`] ones, this is
     /// certain as long as each other thread comes from [`redlock_quorum::internal::start_thread`].
     pub(crate) async fn pending(&mut self) -> Vec<Signal> {
