@@ -73,7 +73,7 @@ async fn assert_flat(step: impl AsyncFn(String)) {
 async fn heavy_nodes_in_memory_forget_expired_records() {
     let redlock = memory_nodes(1).redlock();
     assert_flat(async |name| {
-        let job = redlock.once("request").slot(name).remember(Duration::from_secs(1));
+        let job = redlock.once("request").slot(name, Duration::from_secs(1));
         let _ = job.run(|_lock| tokio::time::sleep(Duration::from_secs(1))).await.expect("an answer");
     })
     .await;

@@ -7,6 +7,7 @@ mod heard;
 use std::future::pending;
 use std::io::Write;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use harness::{Cluster, DEFAULT_TTL, KeyOnNode, PROMPT, promptly, until};
@@ -85,7 +86,7 @@ async fn start_service(redlock: &Redlock) -> Vec<Guard> {
     until("a leader", async || election.status().is_leader()).await;
 
     let (begins, has_begun) = oneshot::channel();
-    tokio::spawn(redlock.once("long").slot("1").no_overlap().run(async |lock| {
+    tokio::spawn(redlock.once("long").slot("1", Duration::MAX).no_overlap().run(async |lock| {
         let _ = begins.send(());
         lock.shutting_down().await;
         Err::<(), _>("stopped early")
@@ -126,7 +127,7 @@ async fn renew_locks_and_finish_a_job(builder: RedlockBuilder) {
     let redlock = builder.connect().await.expect("reachable");
     let guards = start_service(&redlock).await;
     harness::renewed(&guards[0]).await;
-    let job = redlock.once("short").slot("1");
+    let job = redlock.once("short").slot("1", Duration::MAX);
     assert_eq!(job.run(async |_| ()).await.expect("reachable"), Once::Ran(()));
 }
 

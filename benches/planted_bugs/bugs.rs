@@ -278,7 +278,7 @@ impl Replica<'_> {
                 }
             }
         };
-        let _ = self.redlock.once(LOCK).slot(round.to_string()).wait().run(job).await;
+        let _ = self.redlock.once(LOCK).slot(round.to_string(), Duration::MAX).wait().run(job).await;
     }
 
     async fn send_under_lock(&self, invoice: u64) {

@@ -16,8 +16,9 @@ const GUESSES: [(&str, &str); 3] = [
 const DATABASE: &str = "the database is a part of each address, as in redis://host/2";
 
 /// No settings, but the command sets them for its program, or the deployment files use them.
-const OURS: [&str; 8] = [
+const OURS: [&str; 9] = [
     "REDLOCK_NAME",
+    "REDLOCK_DATE",
     "REDLOCK_SLOT",
     "REDLOCK_TOKEN",
     "REDLOCK_ADDRESS",

@@ -12,7 +12,7 @@
 //! 6. [`claim`]: the life of one lock. Each of its steps is a [`round`].
 //! 7. [`fencing`]: why fencing tokens increase. [`leading`]: how observers find the leader of an election.
 //! 8. [`once`]: when a job runs, and why it does not run again after a success.
-//!    [`liveness`]: whether the holder of its lock is alive.
+//!    [`liveness`]: whether the holder of its lock is alive. [`schedule`]: whether a period is made up for.
 //! 9. [`readers`]: how several readers share a lock.
 //! 10. [`reservation`]: how waiters get a lock in order. [`turns`]: how a busy client shares a lock with others.
 //!
@@ -58,6 +58,7 @@ pub mod readers;
 pub mod report;
 pub mod reservation;
 pub mod round;
+pub mod schedule;
 pub mod session;
 pub mod settings;
 pub mod store;

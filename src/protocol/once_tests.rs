@@ -50,7 +50,7 @@ fn record_key(lifetime: Lifetime) -> RecordKey {
         key: Key::of_lock("", b"record"),
         lifetime,
         window: RecordWindow { called_at: at(0), length: LIFE.as_duration() },
-        period: None,
+        slot_time: Duration::from_secs(1_000),
         holder: "me".into(),
         clock_origin: Duration::from_secs(1_000),
     }
@@ -137,7 +137,8 @@ fn run_is_unknown_only_if_doubtful_answers_would_complete_a_quorum() {
         ([doubtful(30), doubtful(10), record(5)], None, false),
     ] {
         let (job, round) = (new_job(AFTER_WRITING), round(&answers));
-        assert_eq!(job.record.unknown_until(&round, 2), until.map(Duration::from_secs), "{answers:?}");
+        let expected = until.map(|until| EndOfDoubt::At(Duration::from_secs(until)));
+        assert_eq!(job.record.end_of_doubt(&round, 2), expected, "{answers:?}");
         assert_eq!(job.can_start(&round), can_start, "{answers:?}");
     }
 }
@@ -146,19 +147,23 @@ fn run_is_unknown_only_if_doubtful_answers_would_complete_a_quorum() {
 fn doubtful_answer_of_a_restarted_node_completes_no_quorum() {
     let mut round = round(&[NO_RECORD, DOWN]);
     round.receive(2, NodeAnswer::from(doubtful(30)).counting_from(at(0), at(10)), at(0));
-    assert_eq!(record_key(AFTER_WRITING).unknown_until(&round, 2), None);
+    assert_eq!(record_key(AFTER_WRITING).end_of_doubt(&round, 2), None);
 }
 
 #[test]
-fn unknown_run_of_a_period_names_the_first_slot_that_the_ledger_covers() {
+fn doubt_ends_with_the_first_slot_time_that_the_ledger_covers() {
+    let secs = Duration::from_secs;
     // The slot was scheduled at 990 s.
-    let window = RecordWindow { called_at: at(0), length: RECORD_LEAD + Duration::from_secs(10) };
-    for (period, age, first_slot) in [(100, 0, 1_090), (100, 69, 1_090), (20, 0, 1_070), (20, 10, 1_050)] {
-        let key =
-            RecordKey { window, period: Some(Duration::from_secs(period)), ..record_key(AFTER_WRITING) };
-        let until = window.is_covered_from(at(0), Duration::from_secs(age)).expect("a young ledger");
-        let found = key.unknown_until(&round(&[NO_RECORD, Answer::MayBeEvicted { until }]), 2);
-        assert_eq!(found, Some(Duration::from_secs(first_slot)), "every {period} s, {age} s old");
+    let of_period = RECORD_LEAD + secs(10);
+    for (length, age, end) in [
+        (of_period, 0, EndOfDoubt::At(secs(1_060))),
+        (of_period, 69, EndOfDoubt::At(secs(991))),
+        (FOREVER.as_duration(), 1_000_000_000, EndOfDoubt::Bootstrap),
+    ] {
+        let window = RecordWindow { called_at: at(0), length };
+        let key = RecordKey { window, slot_time: secs(990), ..record_key(AFTER_WRITING) };
+        let until = window.is_covered_from(at(0), secs(age)).expect("a young ledger");
+        assert_eq!(key.end_of_doubt(&round(&[NO_RECORD, Answer::MayBeEvicted { until }]), 2), Some(end));
     }
 }
 

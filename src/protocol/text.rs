@@ -171,6 +171,12 @@ impl Shown for String {
 
 /// Formats a number of seconds since 1970 as date and time.
 pub fn in_utc(seconds: u64) -> String {
+    let (date, time) = date_and_time(seconds);
+    format!("{date} {time} UTC")
+}
+
+/// Returns the date and the time of day in UTC, such as `2026-12-24` and `14:05:03`.
+pub fn date_and_time(seconds: u64) -> (String, String) {
     // Any client can write a record. No date has more digits than this.
     let seconds = seconds.min(253_402_300_799);
     let (mut days, time) = (seconds / 86_400, seconds % 86_400);
@@ -190,7 +196,7 @@ pub fn in_utc(seconds: u64) -> String {
         month += 1;
     }
     let (hour, minute, second) = (time / 3_600, time / 60 % 60, time % 60);
-    format!("{year}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02} UTC", days + 1)
+    (format!("{year}-{month:02}-{:02}", days + 1), format!("{hour:02}:{minute:02}:{second:02}"))
 }
 
 #[cfg(test)]

@@ -64,7 +64,6 @@ impl Ttl {
         Ttl(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
     }
 
-    #[allow(dead_code)] // for tests and the simulator
     pub const fn from_millis(millis: u64) -> Self {
         Ttl(millis)
     }

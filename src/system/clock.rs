@@ -1,6 +1,7 @@
 //! Clocks: the system clock, and the clock of the tokio runtime, which tests can pause.
 
 use std::future::poll_fn;
+use std::ops::Range;
 use std::panic::RefUnwindSafe;
 use std::pin::pin;
 use std::task::Poll;
@@ -39,6 +40,20 @@ pub(crate) async fn sleep_until(clock: &(impl Clock + ?Sized), moment: Instant) 
             _ => Poll::Ready(()),
         })
         .await;
+    }
+}
+
+/// Returns the time since 1970.
+pub(crate) fn wall_clock(clock: &(impl Clock + ?Sized)) -> Duration {
+    Duration::from_micros(clock.wall_clock_at_origin()) + clock.now().since(Instant::default())
+}
+
+/// Sleeps while the [`wall_clock`] is in this range.
+pub(crate) async fn sleep_within(clock: &(impl Clock + ?Sized), times: Range<Duration>) {
+    /// Timers do not follow a change of the wall clock, so a long sleep reads it again after this time.
+    const MAX_SLEEP: Duration = Duration::from_secs(30);
+    while let Some(now) = Some(wall_clock(clock)).filter(|now| times.contains(now)) {
+        sleep_until(clock, clock.now() + MAX_SLEEP.min(times.end - now)).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use harness::size;
 use redlock_quorum::FencingToken;
@@ -80,7 +81,15 @@ fn heavy_repeated_job_is_found_and_idempotent_job_passes() {
                     }
                 }
             };
-            while process.redlock().once("invoices").slot("may").wait().run(&job).await.is_err() {}
+            while process
+                .redlock()
+                .once("invoices")
+                .slot("may", Duration::MAX)
+                .wait()
+                .run(&job)
+                .await
+                .is_err()
+            {}
         });
         simulation.run_to_end(secs(300));
         assert_eq!(*invoices.borrow(), [0, 1, 2], "one invoice each");

@@ -284,7 +284,7 @@ fn candidate_polled_every_six_seconds_is_elected() {
 fn unpolled_job_that_is_done_blocks_no_other_machine() {
     each(1..=3, async |point| {
         let scene = Scene::new(Kind::Once).await;
-        let job = |client: &Redlock| client.once("x").slot("0").wait().run(async |_| ());
+        let job = |client: &Redlock| client.once("x").slot("0", Duration::MAX).wait().run(async |_| ());
         assert_eq!(job(&scene.ours).await.expect("free"), Once::Ran(()));
         let other = scene.at(ms(100), timeout(secs(2), job(&scene.nodes.redlock())));
         let ((_, has_paused), other) = join!(scene.pause_at(point, secs(5), job(&scene.ours)), other);
@@ -296,7 +296,7 @@ fn unpolled_job_that_is_done_blocks_no_other_machine() {
 fn job_runs_if_the_nodes_restart_before_it_has_read_its_record() {
     each([false, true], async |waits| {
         let scene = Scene::new(Kind::Once).await;
-        let job = scene.ours.once("x").slot("0");
+        let job = scene.ours.once("x").slot("0", Duration::MAX);
         let mut job = pin!(if waits { job.wait() } else { job }.run(async |_| ()));
         assert!(futures::poll!(&mut job).is_pending());
         (0..3).for_each(|node| scene.nodes.stall(node));
@@ -311,7 +311,8 @@ fn job_runs_if_the_nodes_restart_before_it_has_read_its_record() {
 fn job_stops_reading_its_record_after_the_timeout() {
     in_paused_time(async {
         let scene = Scene::new(Kind::Once).await;
-        let mut job = pin!(scene.ours.once("x").slot("0").acquire_timeout(secs(1)).run(async |_| ()));
+        let mut job =
+            pin!(scene.ours.once("x").slot("0", Duration::MAX).acquire_timeout(secs(1)).run(async |_| ()));
         assert!(futures::poll!(&mut job).is_pending());
         (0..3).for_each(|node| scene.nodes.stall(node));
         assert_eq!(scene.nodes.keys(0), ["redlock:once:x:0"]);
@@ -327,7 +328,7 @@ fn job_that_writes_its_record_first_runs_after_a_pause_at_any_await_point() {
     in_paused_time(async {
         for point in 1.. {
             let scene = Scene::new(Kind::Once).await;
-            let job = scene.ours.once("x").slot("0").no_overlap().at_most_once();
+            let job = scene.ours.once("x").slot("0", Duration::MAX).no_overlap().at_most_once();
             let (result, has_paused) = scene.pause_at(point, secs(3), job.run(async |_| ())).await;
             assert!(matches!(result, Ok(Once::Ran(()))), "await point {point}: {result:?}");
             if !has_paused {
@@ -430,7 +431,14 @@ async fn default_calls(redlock: &Redlock, kind: Kind, no_overlap: bool) -> Vec<R
     match (kind, no_overlap) {
         (Kind::Once, true) => vec![call.try_run(redlock).await],
         (Kind::Once, false) => {
-            vec![redlock.once("x").slot("0").run(async |_| ()).await.map(|once| once == Once::Ran(()))]
+            vec![
+                redlock
+                    .once("x")
+                    .slot("0", Duration::MAX)
+                    .run(async |_| ())
+                    .await
+                    .map(|once| once == Once::Ran(())),
+            ]
         }
         _ => join_all([call; 2].map(|call| call.run(redlock, async |_| ()))).await,
     }

@@ -194,7 +194,9 @@ fn cycle_through_a_set_a_job_or_a_campaign_is_a_deadlock() {
                     };
                     let under_a = async |is_nested| match kind {
                         "set" => drop(redlock.mutex_all(["a", "b"]).await),
-                        "job" => drop(redlock.once("a").slot("1").wait().run(|_| work(is_nested)).await),
+                        "job" => drop(
+                            redlock.once("a").slot("1", Duration::MAX).wait().run(|_| work(is_nested)).await,
+                        ),
                         _ => drop(redlock.election("a").run(|_| work(is_nested)).await),
                     };
                     if process.name() == "ann" {

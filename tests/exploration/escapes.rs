@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use redlock_quorum::Redlock;
 use redlock_quorum::testing::{Process, Simulation};
@@ -101,7 +102,7 @@ fn lock_whose_work_is_all_on_threads_fails_unless_allowed() {
             match form {
                 "run_blocking" => drop(redlock.mutex("y").run_blocking(|_lock| ()).await),
                 "spawn_blocking" => drop(redlock.mutex("y").run(on_thread).await),
-                _ => drop(redlock.once("y").slot("1").run(on_thread).await),
+                _ => drop(redlock.once("y").slot("1", Duration::MAX).run(on_thread).await),
             }
             export(&redlock).await;
         });

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use harness::size::sized;
 use redlock_quorum::testing::{Exploration, FaultKind, Outages, Process, Simulation};
@@ -28,7 +29,8 @@ async fn lead(process: &Process, finished: &Cell<u32>) {
             finished.set(finished.get() | 1 << slot);
             Ok::<(), RunError>(())
         };
-        let run = || redlock.once("billing").slot(slot.to_string()).no_overlap().wait().run(&job);
+        let run =
+            || redlock.once("billing").slot(slot.to_string(), Duration::MAX).no_overlap().wait().run(&job);
         while !matches!(run().await, Ok(Once::Ran(Ok(())) | Once::Skipped(_))) {
             sleep(ms(100)).await;
         }

@@ -123,7 +123,7 @@ fn outage_outlasts_a_long_timeout_but_not_an_endless_one() {
 fn record_of_a_job_survives_an_outage() {
     only(Outages::Strict).run(|simulation| {
         simulation.start(["a"], async |process| {
-            let job = || process.redlock().once("job").slot("today").run(async |_lock| ());
+            let job = || process.redlock().once("job").slot("today", Duration::MAX).run(async |_lock| ());
             while job().await.is_err() {
                 sleep(secs(1)).await;
             }

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use harness::UnlessHeld;
 use redlock_quorum::testing::{Process, Simulation};
@@ -100,7 +101,7 @@ fn timeline_shows_jobs_that_fail_are_recorded_or_are_skipped() {
             sleep(ms(if process.name() == "a" { 150 } else { 10 })).await;
             if process.name() == "a" { Err(()) } else { Ok(()) }
         };
-        let _ = process.redlock().once("x").slot("may").run(job).await;
+        let _ = process.redlock().once("x").slot("may", Duration::MAX).run(job).await;
     };
     assert_timeline(
         &["a", "b", "c", "d"],
@@ -136,7 +137,16 @@ fn report_shows_a_job_that_is_marked_as_done_too_early() {
                     sleep(secs(1)).await;
                     flag.set(true);
                 };
-                while process.redlock().once("x").slot("may").at_most_once().wait().run(job).await.is_err() {}
+                while process
+                    .redlock()
+                    .once("x")
+                    .slot("may", Duration::MAX)
+                    .at_most_once()
+                    .wait()
+                    .run(job)
+                    .await
+                    .is_err()
+                {}
             });
             simulation.run_to_end(secs(300));
             assert!(sent.get(), "the invoice is sent");

@@ -1,38 +1,47 @@
 //! A job that starts itself in each period.
 //!
 //! Each attempt is an ordinary call of the job, which waits for the locks until its period ends. A second loop
-//! reports the periods without a run. It is separate, because the first one stands still while a run hangs.
+//! reports the periods without a run, and a third renews the [record of the schedule](crate::protocol::schedule).
+//! They are separate, because the first one stands still while a run hangs.
 //!
-//! Both loops follow the wall clock, also backwards. Otherwise, a clock that was ahead would stop the job in
+//! All loops follow the wall clock, also backwards. Otherwise, a clock that was ahead would stop the job in
 //! silence after its correction.
 
 use std::collections::BTreeMap;
-use std::future::ready;
+use std::future::{poll_fn, ready};
+use std::iter::successors;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Mutex;
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
 
 use super::OnceJob;
 use super::outcome::{Once, Skipped};
-use super::slot::{since_1970, start_of};
+use super::registration::Registration;
+use super::slot::{Slot, SlotSetting};
+use super::status::JobStatus;
 use super::success::JobResult;
+use super::timetable::{Occurrence, Timetable};
 use crate::api::lock::guard::Owner;
 use crate::api::lock::handle::LockHandle;
 use crate::client::Client;
 use crate::error::{AcquireError, RunError, SettingsError};
 use crate::monitoring::count_missed_periods;
-use crate::protocol::text::{in_utc, printable};
-use crate::system::clock::sleep_until;
+use crate::protocol::text::{date_and_time, in_utc, printable};
+use crate::system::clock::{sleep_within, wall_clock};
 use crate::system::runtime;
 use crate::system::sync::lock;
 
-/// The backoff doubles between these limits. Short periods have shorter ones, so that several attempts fit.
+/// The backoff grows fourfold between these limits. Short periods have shorter ones, so that several attempts fit.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(300);
+const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3_600);
 
-/// Timers do not follow a change of the wall clock, so a long sleep reads it again after this time.
-const MAX_SLEEP: Duration = Duration::from_secs(30);
+/// The longest backoff after an attempt in which the job could not start. During a longer one, the record is read
+/// this often: a flush could otherwise delete another machine's success before this one has seen it.
+const MAX_SILENCE: Duration = Duration::from_secs(300);
 
 /// How often a period is inspected whose run has outlasted it.
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
@@ -46,32 +55,45 @@ const MAX_DONE_RANGES: usize = 1_000;
 pub struct Period {
     number: u64,
     start: SystemTime,
+    local_start: u64,
 }
 
 impl Period {
-    /// How many periods have passed between 1970 and this one. It is the same on all machines and in each
-    /// retry, so it suits an idempotency key. It is also the name of the [slot](OnceJob::slot).
+    /// With `cron`, the Unix time of its [start](Period::start). With [`every`](OnceJob::every), how many periods
+    /// have passed between 1970 and this one. It is the same on all machines and in each retry, so it suits an
+    /// idempotency key.
     pub fn number(self) -> u64 {
         self.number
     }
 
-    /// When the period began, such as 14:00:00 UTC for an hourly job.
+    /// Its scheduled time, such as 14:00:00 UTC for an hourly job.
     pub fn start(self) -> SystemTime {
         self.start
+    }
+
+    /// The date of its [start](Period::start) as `YYYY-MM-DD`: in the zone of `cron`, and with
+    /// [`every`](OnceJob::every) in UTC.
+    pub fn date(self) -> String {
+        date_and_time(self.local_start).0
     }
 }
 
 impl OnceJob {
-    /// Runs the job once in each period of [`every`](OnceJob::every), on one of the machines that call this.
-    /// Returns `Ok` when the client [shuts down](crate::Redlock::shutdown), after any run in progress.
+    /// Runs the job once in each period of `cron` or [`every`](OnceJob::every), on one of the machines that call
+    /// this. Returns `Ok` when the client [shuts down](crate::Redlock::shutdown), after any run in progress.
     ///
-    /// The job starts at full periods in UTC, and at once if the present period is not done. It gets the
-    /// [`Period`] for which it runs. Otherwise, each run is like one of [`run`](OnceJob::run) with
-    /// [`no_overlap`](OnceJob::no_overlap) and [`wait`](OnceJob::wait), and has the same record.
-    /// [`acquire_timeout`](OnceJob::acquire_timeout) has no effect: a machine waits until the period ends.
+    /// The job starts at each scheduled time, and gets the [`Period`] for which it runs. Otherwise, each run is
+    /// like one of [`run`](OnceJob::run) with [`no_overlap`](OnceJob::no_overlap) and [`wait`](OnceJob::wait), and
+    /// has the same record. [`acquire_timeout`](OnceJob::acquire_timeout) has no effect: a machine waits until
+    /// the period ends.
     ///
-    /// After a [failure](JobResult), a crash or a lost lock, a waiting machine takes over, and this one tries
-    /// again after a backoff that doubles from 1 s to 5 minutes, or less for short periods. With
+    /// If the period in which this call begins is not done, it runs at once, but only if the nodes
+    /// [knew the schedule](crate::guide::jobs#deployments) at that period's start. So a new job, or one whose
+    /// records were flushed, logs a warning and waits for its next time. In a test, call `run`, or sleep until then.
+    ///
+    /// After a [failure](JobResult), a panic, a crash or a lost lock, a waiting machine takes over, and this one
+    /// tries again after a backoff. It grows fourfold, from 1 s, or less for short periods, to a quarter of the
+    /// period and at most 6 hours. If the job could not start, it is at most 5 minutes. With
     /// [`at_most_once`](OnceJob::at_most_once), a job that has started is not tried again. This call never
     /// repeats a period that it has seen done, even if the nodes lose the record or the clock is set back.
     ///
@@ -103,13 +125,14 @@ impl OnceJob {
     ///
     /// # Errors
     ///
-    /// [`AcquireError::Settings`] for an invalid setting or a job without `every`, and
-    /// [`AcquireError::Refused`] if the nodes refuse the job for good. An outage is no error.
+    /// [`AcquireError::Settings`] for an invalid setting or a job without periods, and
+    /// [`AcquireError::Refused`] if the nodes refuse the job for good before they have stored or shown one of its
+    /// records. A later refusal is logged, and the schedule goes on. An outage is no error.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future ends the schedule, and drops a running job, as with [`run`](OnceJob::run).
-    #[doc(alias("cron", "schedule", "interval", "periodic"))]
+    #[doc(alias("schedule", "interval", "periodic"))]
     pub async fn run_on_schedule<T: JobResult, F>(
         self,
         job: impl FnMut(LockHandle, Period) -> F,
@@ -137,7 +160,8 @@ impl OnceJob {
             tokio::select! {
                 biased;
                 never = schedule.report_missed_periods() => match never {},
-                result = schedule.run(until_idle, job) => result,
+                error = schedule.run(until_idle, job) => Err(error),
+                refusal = schedule.keep_registered() => Err(refusal),
             }
         };
         match run.await {
@@ -152,19 +176,33 @@ impl OnceJob {
     }
 }
 
-/// The periods that a client has seen done: the first of each range, and the one after its last.
+/// Calls the code of a scheduled job. After a panic, each machine would take the period over and panic, too, and
+/// then none would have a schedule.
+pub(in crate::api) fn unless_it_panics<T>(job: &str, code: impl FnOnce() -> T) -> Option<T> {
+    let result = catch_unwind(AssertUnwindSafe(code)).ok();
+    if result.is_none() {
+        warn!(job = %printable(job), "scheduled job has panicked, which counts as a failed run");
+    }
+    result
+}
+
+/// The periods that a client has seen done: the start of each range, and the end of its last period.
 #[derive(Default)]
-struct DonePeriods(BTreeMap<u64, u64>);
+struct DonePeriods(BTreeMap<Duration, Duration>);
 
 impl DonePeriods {
-    fn contains(&self, number: u64) -> bool {
-        self.0.range(..=number).next_back().is_some_and(|(_, end)| number < *end)
+    /// Returns the first time from `time` on that is not in a range.
+    fn skip(&self, mut time: Duration) -> Duration {
+        while let Some((_, end)) = self.0.range(..=time).next_back().filter(|(_, end)| time < **end) {
+            time = *end;
+        }
+        time
     }
 
-    fn insert(&mut self, number: u64) {
-        match self.0.range_mut(..=number).next_back() {
-            Some((_, end)) if number <= *end => *end = (number + 1).max(*end),
-            _ => _ = self.0.insert(number, number + 1),
+    fn insert(&mut self, period: &Occurrence) {
+        match self.0.range_mut(..=period.start).next_back() {
+            Some((_, end)) if period.start <= *end => *end = period.end.max(*end),
+            _ => _ = self.0.insert(period.start, period.end),
         }
         if self.0.len() > MAX_DONE_RANGES {
             self.0.pop_first();
@@ -172,113 +210,233 @@ impl DonePeriods {
     }
 }
 
+struct Backoff {
+    next: Duration,
+    max: Duration,
+}
+
+impl Backoff {
+    fn new(period: &Occurrence, max: Duration) -> Self {
+        Backoff { next: first_backoff(period), max: max.min(period.length() / 4) }
+    }
+
+    fn take(&mut self) -> Duration {
+        let grown = self.max.min(self.next * 4);
+        std::mem::replace(&mut self.next, grown)
+    }
+}
+
+fn first_backoff(period: &Occurrence) -> Duration {
+    MIN_BACKOFF.min(period.length() / 16)
+}
+
 /// All points in time are durations since 1970, on the wall clock.
 struct Schedule {
     job: OnceJob,
-    length: Duration,
-    /// Shared by the two loops, and locked only for one access.
-    done: Mutex<DonePeriods>,
+    timetable: Timetable,
+    registration: Registration,
+    /// Shared by the loops, and locked only for one access.
+    memory: Mutex<Memory>,
+}
+
+struct Memory {
+    done: DonePeriods,
+    /// When the call began, or an earlier time to which the clock was set back.
+    earliest: Duration,
+    /// The start of the period that contained `earliest`, if the nodes could not vouch for it.
+    waived: Option<Duration>,
 }
 
 impl Schedule {
     fn new(job: OnceJob) -> Result<Self, SettingsError> {
         let job = job.no_overlap().wait();
-        job.check(&job.full_slot_name())?;
-        let Some(length) = job.slot.period() else {
-            let bound = format_args!("replaced by `every` for a job that runs on a schedule");
-            return Err(SettingsError::new("slot", job.slot_name(), bound));
+        let slot = job.present_slot()?;
+        job.check(&job.full_name(&slot))?;
+        let SlotSetting::Periodic(timetable) = job.slot.clone() else {
+            let bound = format_args!("replaced by `cron` or `every` for a job that runs on a schedule");
+            return Err(SettingsError::new("slot", slot.name(), bound));
         };
-        Ok(Schedule { job, length, done: Mutex::default() })
+        let registration = Registration::new(&job, &timetable);
+        let earliest = wall_clock(&*job.request.client.context.clock);
+        let memory = Mutex::new(Memory { done: DonePeriods::default(), earliest, waived: None });
+        Ok(Schedule { job, timetable, registration, memory })
     }
 
-    /// Ends only with an error.
     async fn run<T: JobResult, F, I>(
         &self,
         until_idle: impl Fn() -> I,
         mut job: impl FnMut(LockHandle, Period) -> F,
-    ) -> Result<(), AcquireError>
+    ) -> AcquireError
     where
         F: Future<Output = T>,
         I: Future<Output = ()>,
     {
-        let (min_backoff, max_backoff) =
-            (MIN_BACKOFF.min(self.length / 16), MAX_BACKOFF.min(self.length / 4));
-        let (mut number, mut backoff, mut due_at) = (0, min_backoff, Duration::ZERO);
         loop {
-            tokio::select! {
-                biased;
-                () = self.client().closed() => return Err(AcquireError::Closed),
-                () = async { until_idle().await; self.sleep_within(number, due_at).await } => {}
+            let period = self.present_period();
+            let (mut after_run, mut without_run) =
+                (Backoff::new(&period, MAX_BACKOFF), Backoff::new(&period, MAX_SILENCE));
+            let mut due_at = Duration::ZERO;
+            loop {
+                let is_due = tokio::select! {
+                    biased;
+                    () = self.client().closed() => return AcquireError::Closed,
+                    is_due = async { until_idle().await; self.wait_until_due(&period, due_at).await } => is_due,
+                };
+                if !is_due {
+                    break;
+                }
+                let backoff = match self.attempt(&period, &mut job).await {
+                    Ok(true) => after_run.take(),
+                    Ok(false) => without_run.take(),
+                    Err(error) => return error,
+                };
+                due_at = self.now() + backoff;
             }
-            let present = self.present_period();
-            if present != number {
-                (number, backoff) = (present, min_backoff);
-            }
-            if !self.is_done(number) {
-                self.attempt(number, &mut job).await?;
-            }
-            due_at = if self.is_done(number) { Duration::MAX } else { self.now() + backoff };
-            backoff = max_backoff.min(backoff * 2);
         }
     }
 
+    /// Returns `true` when the next attempt can begin, and `false` when the clock has left the period.
+    async fn wait_until_due(&self, period: &Occurrence, due_at: Duration) -> bool {
+        loop {
+            let now = self.now();
+            if !period.contains(now) {
+                return false;
+            } else if self.is_settled(period) {
+                self.sleep_within(period, Duration::MAX).await;
+            } else if now < due_at {
+                self.sleep_within(period, due_at.min(now + MAX_SILENCE)).await;
+                if self.now() < due_at {
+                    self.inspect(period).await;
+                }
+            } else if !self.has_begun_before_call(period) {
+                return true;
+            } else {
+                // Before each attempt, because a flush can come between two.
+                match self.can_make_up(period).await {
+                    Some(true) if period.contains(self.now()) => return true,
+                    Some(_) => {}
+                    None => self.sleep_within(period, self.now() + first_backoff(period)).await,
+                }
+            }
+        }
+    }
+
+    /// For the period that began before the call. If the answer is no, that period is settled. Returns `None`
+    /// while silent nodes could change it.
+    async fn can_make_up(&self, period: &Occurrence) -> Option<bool> {
+        // The period first. In the other order, a flush between the two reads would repeat it.
+        self.inspect(period).await;
+        if self.is_done(period) {
+            return Some(false);
+        }
+        let was_known = self.registration.was_known_at(period.start).await?;
+        if !was_known && lock(&self.memory).waived.replace(period.start) != Some(period.start) {
+            warn!(
+                job = %printable(&self.job.name),
+                first_run = %in_utc(period.end.as_secs()),
+                "schedule begins with its next period: it is new or changed, or the nodes have lost its records, so they cannot tell whether the present period has run"
+            );
+        }
+        Some(was_known)
+    }
+
+    /// Returns whether the job has started.
     async fn attempt<T: JobResult, F>(
         &self,
-        number: u64,
+        period: &Occurrence,
         job: impl FnOnce(LockHandle, Period) -> F,
-    ) -> Result<(), AcquireError>
+    ) -> Result<bool, AcquireError>
     where
         F: Future<Output = T>,
     {
-        let period = Period { number, start: UNIX_EPOCH + self.start_of(number) };
-        let call = self.job.clone().acquire_timeout(self.start_of(number + 1).saturating_sub(self.now()));
-        let mark_as_done = || lock(&self.done).insert(number);
+        let (start, local_start) = (UNIX_EPOCH + period.start, period.local_start());
+        let call =
+            self.job.clone().in_period(period.clone()).acquire_timeout(period.end.saturating_sub(self.now()));
+        let mut has_started = false;
         let work = async |handle: LockHandle| {
+            has_started = true;
             if self.job.is_recorded_first {
-                mark_as_done();
+                self.mark_as_done(period);
             }
-            let result = job(handle.clone(), period).await;
+            let argument = Period { number: period.number, start, local_start };
+            let mut run = pin!(async { job(handle.clone(), argument).await.is_success() });
+            let is_success = poll_fn(|context| {
+                unless_it_panics(&self.job.name, || run.as_mut().poll(context)).unwrap_or(Poll::Ready(false))
+            })
+            .await;
             // Also if no record can be written. But a job that has seen its loss may have stopped early.
-            if result.is_success() && !handle.first.is_loss_seen() {
-                mark_as_done();
+            if is_success && !handle.first.is_loss_seen() {
+                self.mark_as_done(period);
             }
-            result
+            if is_success { Ok(()) } else { Err(()) }
         };
-        match call.run_as(Owner::Run, &number.to_string(), work).await {
-            Ok(Once::Skipped(Skipped::Done)) => mark_as_done(),
-            Err(RunError::Acquire(
-                error @ (AcquireError::Closed | AcquireError::Settings(_) | AcquireError::Refused(_)),
-            )) => return Err(error),
+        match call.run_as(Owner::Run, work).await {
+            Ok(Once::Skipped(Skipped::Done)) => self.mark_as_done(period),
+            Err(RunError::Acquire(error @ (AcquireError::Closed | AcquireError::Settings(_)))) => {
+                return Err(error);
+            }
+            // A lasting refusal at the start is for `keep_registered` to report.
             Err(RunError::Acquire(error)) if !error.is_held() => {
                 warn!(job = %printable(&self.job.name), %error, "scheduled job could not start");
             }
             // A failure and a loss are logged already.
             _ => {}
         }
-        Ok(())
+        Ok(has_started)
+    }
+
+    /// Renews the record of the schedule in each period. Ends only if the nodes refuse it from the start. If they
+    /// have accepted the job before, an operator has changed them, and can undo that.
+    async fn keep_registered(&self) -> AcquireError {
+        loop {
+            let period = self.present_period();
+            let mut backoff = Backoff::new(&period, RECHECK_AFTER);
+            while period.contains(self.now()) {
+                // If the period is done, its record was lost together with that of the schedule.
+                let is_uncertain = || self.has_begun_before_call(&period) || self.is_done(&period);
+                let pause = match self.registration.renew(&period, is_uncertain).await {
+                    Ok(()) => Duration::MAX,
+
+                    Err(Some(refusal)) if !self.registration.was_accepted() => return refusal,
+                    Err(_) => backoff.take(),
+                };
+                self.sleep_within(&period, self.now().saturating_add(pause)).await;
+            }
+        }
     }
 
     async fn report_missed_periods(&self) -> ! {
-        // The record of a period can be as old as its start.
-        let periods_per_record = self.periods_in(self.job.slot.lifetime(None).ttl().as_duration());
         let mut next = self.present_period();
         // The periods that have ended while a machine had their lock.
         let mut undecided = Vec::new();
         loop {
             let recheck_at = if undecided.is_empty() { Duration::MAX } else { self.now() + RECHECK_AFTER };
-            self.sleep_within(next, recheck_at).await;
-            let present = self.present_period();
-            // After a pause of this process, the nodes know nothing about older periods.
-            let oldest = next.max((present + 1).saturating_sub(periods_per_record));
-            let done = (next..oldest).take_while(|number| self.is_done(*number)).count() as u64;
-            self.report(next + done, oldest - next - done);
-            let ended = undecided.drain(..).chain(oldest..present);
-            let ended = join_all(ended.map(async |number| (number, self.was_done(number).await))).await;
-            for (number, was_done) in ended {
+            self.sleep_within(&next, recheck_at).await;
+            let (present, now) = (self.present_period(), self.now());
+            // After a pause of this process, the nodes know nothing about older periods. The record of a period
+            // can be as old as its start.
+            let is_recent =
+                |period: &Occurrence| period.start >= next.start && period.start + period.record_life > now;
+            let mut recent: Vec<_> =
+                successors(Some(present.clone()), |it| (!it.start.is_zero()).then(|| it.previous()))
+                    .skip(1)
+                    .take_while(is_recent)
+                    .collect();
+            recent.reverse();
+            let first_open = if self.is_settled(&next) { next.end } else { next.start };
+            let first_missed = lock(&self.memory).done.skip(first_open);
+            self.report(
+                first_missed,
+                self.timetable.count(first_missed, recent.first().unwrap_or(&present).start),
+            );
+            let ended = undecided.drain(..).chain(recent);
+            for (was_done, period) in
+                join_all(ended.map(async |period| (self.was_done(&period).await, period))).await
+            {
                 match was_done {
-                    Some(true) => lock(&self.done).insert(number),
-                    Some(false) => self.report(number, 1),
-                    None => undecided.push(number),
+                    Some(true) => {}
+                    Some(false) => self.report(period.start, 1),
+                    None => undecided.push(period),
                 }
             }
             next = present;
@@ -286,57 +444,74 @@ impl Schedule {
     }
 
     /// Returns `None` while the run of this period may still succeed.
-    async fn was_done(&self, number: u64) -> Option<bool> {
-        if self.is_done(number) {
+    async fn was_done(&self, period: &Occurrence) -> Option<bool> {
+        if self.is_settled(period) {
             return Some(true);
         }
-        match self.job.inspect_slot(&number.to_string()).await {
-            Ok(status) if status.is_done() => Some(true),
-            Ok(status) if status.lock().by_majority() => None,
-            _ => Some(self.is_done(number)),
+        if self.inspect(period).await.is_some_and(|status| !status.is_done() && status.lock().by_majority()) {
+            return None;
         }
+        if self.has_begun_before_call(period) && !self.is_settled(period) {
+            // It has ended before the first loop had an answer.
+            self.can_make_up(period).await;
+        }
+        Some(self.is_settled(period))
     }
 
-    fn is_done(&self, number: u64) -> bool {
-        lock(&self.done).contains(number)
+    /// Also notes if the period is done.
+    async fn inspect(&self, period: &Occurrence) -> Option<JobStatus> {
+        let status = self.job.inspect_slot(&Slot::Period(period.clone())).await.ok()?;
+        if status.is_done() {
+            self.registration.note_acceptance();
+            self.mark_as_done(period);
+        }
+        Some(status)
     }
 
-    fn report(&self, first: u64, periods: u64) {
+    fn is_done(&self, period: &Occurrence) -> bool {
+        lock(&self.memory).done.skip(period.start) > period.start
+    }
+
+    fn mark_as_done(&self, period: &Occurrence) {
+        lock(&self.memory).done.insert(period);
+    }
+
+    /// Whether the period neither needs a run, nor counts as missed.
+    fn is_settled(&self, period: &Occurrence) -> bool {
+        let is_waived = lock(&self.memory).waived == Some(period.start);
+        self.is_done(period) || is_waived && self.has_begun_before_call(period)
+    }
+
+    fn has_begun_before_call(&self, period: &Occurrence) -> bool {
+        period.start < lock(&self.memory).earliest
+    }
+
+    fn report(&self, first: Duration, periods: u64) {
         if periods > 0 {
             count_missed_periods(&self.job.request.group, periods);
             warn!(
                 job = %printable(&self.job.name),
-                from = %in_utc(self.start_of(first).as_secs()),
+                from = %in_utc(first.as_secs()),
                 %periods,
                 "scheduled job missed a period: this client knows of no successful run, and does not make up for it"
             );
         }
     }
 
-    /// Unlike the slot of `every`, this does not begin early: the schedule starts the job by the same clock.
-    fn present_period(&self) -> u64 {
-        self.periods_in(self.now())
+    /// Unlike the slot of a call, this does not begin early: the schedule starts the job by the same clock.
+    fn present_period(&self) -> Occurrence {
+        self.timetable.period_at(self.now())
     }
 
-    fn periods_in(&self, time: Duration) -> u64 {
-        u64::try_from(time.as_nanos() / self.length.as_nanos()).expect("a period has at least a second")
-    }
-
-    fn start_of(&self, number: u64) -> Duration {
-        start_of(number.into(), self.length)
-    }
-
-    /// Sleeps until `time`, or until the clock has left the period `number`.
-    async fn sleep_within(&self, number: u64, time: Duration) {
-        let clock = &*self.client().context.clock;
-        let asleep = self.start_of(number)..self.start_of(number + 1).min(time);
-        while let Some(now) = Some(self.now()).filter(|now| asleep.contains(now)) {
-            sleep_until(clock, clock.now() + MAX_SLEEP.min(asleep.end - now)).await;
-        }
+    /// Sleeps until `time`, or until the clock has left the period.
+    async fn sleep_within(&self, period: &Occurrence, time: Duration) {
+        sleep_within(&*self.client().context.clock, period.start..period.end.min(time)).await;
     }
 
     fn now(&self) -> Duration {
-        since_1970(&*self.client().context.clock)
+        let (now, memory) = (wall_clock(&*self.client().context.clock), &mut *lock(&self.memory));
+        memory.earliest = memory.earliest.min(now);
+        now
     }
 
     fn client(&self) -> &Client {

@@ -51,6 +51,7 @@ async fn clock_that_is_set_back_neither_stops_the_job_nor_repeats_a_period() {
     let builder = RedlockBuilder::with_backend(Arc::new(Settable(backend, origin.clone())));
     let job = builder.connect_lazy().expect("valid settings").once("report").every(HOUR);
     let mut periods = Vec::new();
+    tokio::time::sleep(Duration::from_secs(1)).await;
     let schedule = job.run_on_schedule(|_, period| {
         periods.push(period.number());
         if periods.len() == 2 {
@@ -58,20 +59,26 @@ async fn clock_that_is_set_back_neither_stops_the_job_nor_repeats_a_period() {
         }
         ready(())
     });
-    timeout(HOUR * 15 / 2, schedule).await.expect_err("it does not end");
-    let hours: Vec<_> = periods.iter().map(|number| number + 100 - periods[0]).collect();
-    assert_eq!(hours, [100, 101, 96, 97, 98, 99, 102]);
+    timeout(HOUR * 17 / 2, schedule).await.expect_err("it does not end");
+    // The call has begun in period 100, which could not be vouched for then.
+    assert_eq!(periods, [101, 102, 97, 98, 99, 100, 103]);
 }
 
 #[test]
 fn done_periods_keep_their_gaps_and_forget_only_the_oldest() {
+    let second = Duration::from_secs(1);
+    let period = |number| Timetable::Every(second).period_at(second * number);
     let mut done = DonePeriods::default();
     for number in [5, 6, 9, 4, 5, 8, 10] {
-        done.insert(number);
+        done.insert(&period(number));
     }
-    assert_eq!((0..20).filter(|number| done.contains(*number)).collect::<Vec<_>>(), [4, 5, 6, 8, 9, 10]);
+    let first_open = |done: &DonePeriods, number| done.skip(second * number).as_secs();
+    assert_eq!(
+        (3..12).map(|number| first_open(&done, number)).collect::<Vec<_>>(),
+        [3, 7, 7, 7, 7, 11, 11, 11, 11]
+    );
     for number in (100..).step_by(2).take(MAX_DONE_RANGES) {
-        done.insert(number);
+        done.insert(&period(number));
     }
-    assert!(done.contains(100) && !done.contains(10));
+    assert_eq!([10, 100].map(|number| first_open(&done, number)), [10, 101]);
 }

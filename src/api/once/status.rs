@@ -3,9 +3,10 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::slot::Slot;
 use crate::api::lock::inspect::Inspection;
 use crate::error::{InspectError, evicted_until};
-use crate::protocol::once::{Record, RecordKey, is_not_done};
+use crate::protocol::once::{EndOfDoubt, Record, RecordKey, is_not_done};
 use crate::protocol::report::Report;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
@@ -14,12 +15,12 @@ use crate::protocol::text::{in_utc, printable};
 /// The state of one slot of a job. Returned by [`OnceJob::inspect`](crate::OnceJob::inspect).
 ///
 /// `{}` prints `not done`, `done since 2026-12-24 14:05:03 UTC by host-1/4711`, or
-/// [`unknown`](JobStatus::unknown_until) with its cause.
+/// [`unknown`](JobStatus::is_unknown) with its cause.
 #[derive(Clone, Debug)]
 pub struct JobStatus {
     lock_name: String,
     record: Option<Record>,
-    unknown_until: Option<SystemTime>,
+    doubt: Option<EndOfDoubt>,
     lock: Inspection,
     /// The replies about the record.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
@@ -29,6 +30,7 @@ pub struct JobStatus {
 impl JobStatus {
     pub(crate) fn new(
         lock_name: String,
+        slot: &Slot,
         key: &RecordKey,
         round: &Round,
         lock: Inspection,
@@ -36,11 +38,14 @@ impl JobStatus {
     ) -> Result<Self, InspectError> {
         let record = Record::found_by(round);
         let majority = config.quorum.majority();
-        let unknown_until = key.unknown_until(round, majority).map(|since_1970| UNIX_EPOCH + since_1970);
-        if record.is_none() && unknown_until.is_none() && !is_not_done(round, majority) {
+        let doubt = key.end_of_doubt(round, majority).map(|end| match end {
+            EndOfDoubt::At(time) => EndOfDoubt::At(slot.first_start_from(time)),
+            EndOfDoubt::Bootstrap => end,
+        });
+        if record.is_none() && doubt.is_none() && !is_not_done(round, majority) {
             return Err(InspectError::NoQuorum(Box::new(round.report(config))));
         }
-        Ok(JobStatus { lock_name, record, unknown_until, lock, report: round.report(config) })
+        Ok(JobStatus { lock_name, record, doubt, lock, report: round.report(config) })
     }
 
     /// Whether a node has shown a record that the slot is done. [`run`](crate::OnceJob::run) skips the slot
@@ -48,16 +53,25 @@ impl JobStatus {
     /// majority.
     ///
     /// `false` does not prove that the job has not run: its record may have expired, or the answer is
-    /// [unknown](JobStatus::unknown_until).
+    /// [unknown](JobStatus::is_unknown).
     pub fn is_done(&self) -> bool {
         self.record.is_some()
     }
 
-    /// Set if no node has a record, but the nodes may have evicted it together with their
+    /// Whether no node has a record, but the nodes may have evicted it together with their
     /// [ledger](crate::guide::servers#flushes-and-evictions). [`run`](crate::OnceJob::run) would fail with
-    /// [`RunUnknown`](crate::AcquireError::RunUnknown), which has the same time.
+    /// [`RunUnknown`](crate::AcquireError::RunUnknown).
+    pub fn is_unknown(&self) -> bool {
+        self.doubt.is_some()
+    }
+
+    /// When the answer stops being [unknown](JobStatus::is_unknown): the same time as in the error. `None` also
+    /// for a slot that is remembered for ever, whose doubt only [`bootstrap`](crate::Redlock::bootstrap) ends.
     pub fn unknown_until(&self) -> Option<SystemTime> {
-        self.unknown_until
+        match self.doubt? {
+            EndOfDoubt::At(time) => Some(UNIX_EPOCH + time),
+            EndOfDoubt::Bootstrap => None,
+        }
     }
 
     /// When the slot was done, by the clock of the machine that ran it. With
@@ -88,8 +102,8 @@ impl JobStatus {
 
 impl fmt::Display for JobStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(until) = self.unknown_until {
-            return write!(f, "unknown: {}", evicted_until(until));
+        if self.is_unknown() {
+            return write!(f, "unknown: {}", evicted_until(self.unknown_until()));
         }
         let Some(record) = &self.record else { return f.write_str("not done") };
         f.write_str("done")?;

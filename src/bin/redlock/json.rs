@@ -70,6 +70,7 @@ pub(crate) fn named_state_as_json(lock: &[u8], state: &Inspection, job: Option<&
     if let Some(job) = job {
         shown["is_done"] = job.is_done().into();
         shown["done_since"] = in_words(job.done_since()).into();
+        shown["is_unknown"] = job.is_unknown().into();
         shown["unknown_until"] = in_words(job.unknown_until()).into();
         shown["done_by"] = job.done_by().into();
     }

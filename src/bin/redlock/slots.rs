@@ -1,10 +1,10 @@
-//! Finds the slot of a job: from the time for `--every`, or from the name of its lock.
+//! Finds the slot of a job: from the time for `--cron` and `--every`, or from the name of its lock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
-use redlock_quorum::internal::{FixedPeriod, in_period, parse_slot_lock, period_in_utc, printable};
+use redlock_quorum::internal::{Occurrence, parse_slot_lock, period_in_utc, period_of_cron, printable};
 use redlock_quorum::{InspectError, Inspection, JobStatus, OnceJob, Redlock};
 
 use crate::exit::CommandError;
@@ -13,22 +13,35 @@ use crate::exit::CommandError;
 /// changed, if their periods were counted in UTC.
 const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
 
+/// How long the record of a longer period lives after the last call, and so the longest period.
+pub(crate) const LOCAL_RECORD_LIFE: Duration = Duration::from_hours(7 * 24);
+
 /// Common values of `TZ` for which the fallback to UTC is right.
 const UTC_ALIASES: [&str; 4] = ["UTC", "Etc/UTC", "GMT", "Etc/GMT"];
 
+/// Reads the wall clock.
+pub(crate) fn since_1970() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Reads the schedule of `--cron`, and returns its slot at this moment.
+pub(crate) fn present_occurrence(schedule: &str) -> Result<Occurrence, String> {
+    period_of_cron(since_1970(), schedule).map_err(|error| format!("must be {}", error.bound()))
+}
+
 /// Returns the slot of `--every` at this moment.
-pub(crate) fn present_period(length: Duration) -> FixedPeriod {
+pub(crate) fn present_period(length: Duration) -> Occurrence {
     if length <= MAX_UTC_PERIOD {
-        return period_in_utc(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), length);
+        return period_in_utc(since_1970(), length);
     }
     local_period(&ZonedDateTime::now(), length)
 }
 
-fn local_period(now: &ZonedDateTime, length: Duration) -> FixedPeriod {
+fn local_period(now: &ZonedDateTime, length: Duration) -> Occurrence {
     let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
     // Local periods have whole seconds. This is part of the data format.
     let whole = Duration::from_secs(length.as_secs());
-    let period = period_in_utc(Duration::from_secs(local_seconds.unsigned_abs()), whole);
+    let mut period = period_in_utc(Duration::from_secs(local_seconds.unsigned_abs()), whole);
     // The offset can have changed since the period began. If in doubt, an earlier start is safe.
     let start = || {
         let local =
@@ -36,14 +49,9 @@ fn local_period(now: &ZonedDateTime, length: Duration) -> FixedPeriod {
         let start = now.time_zone().to_ambiguous_timestamp(local).earlier().ok()?;
         Some(Duration::from_secs(start.as_second().try_into().ok()?))
     };
-    FixedPeriod { length, start: start().unwrap_or_default(), ..period }
-}
-
-/// Returns the job in a period of `--every`.
-pub(crate) fn periodic_job(redlock: &Redlock, name: &str, period: FixedPeriod) -> OnceJob {
-    let job = redlock.once(name);
-    let is_local = period.length > MAX_UTC_PERIOD;
-    in_period(if is_local { job.slot(period.number.to_string()) } else { job.every(period.length) }, period)
+    let start = start().unwrap_or_default();
+    (period.start, period.end, period.record_life) = (start, start + whole, LOCAL_RECORD_LIFE);
+    period
 }
 
 /// Fails if `--every` would count its periods in another zone than the one that is configured. A machine with
@@ -91,9 +99,10 @@ fn zone_file() -> Option<String> {
     path.starts_with('/').then(|| path.to_owned())
 }
 
-/// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`.
+/// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`. The life of its record is unknown, so a
+/// missing one is judged as with `--remember forever`.
 pub(crate) fn job_of(redlock: &Redlock, lock: &str) -> Option<OnceJob> {
-    parse_slot_lock(lock).map(|(name, slot)| redlock.once(name).slot(slot))
+    parse_slot_lock(lock).map(|(name, slot)| redlock.once(name).slot(slot, Duration::MAX))
 }
 
 /// Also returns the state of the job, if this is the lock of a slot.

@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
-use redlock_quorum::internal::{
-    MAX_PERMITS, MIN_SLOT_TIME, RECORD_OF_NAMED_SLOT, check_name, parse_duration,
-};
+use redlock_quorum::internal::{MAX_PERMITS, MIN_SLOT_TIME, check_name, parse_duration};
+
+use crate::slots::LOCAL_RECORD_LIFE;
 
 /// Reads the name of a lock, a job or a slot.
 pub(crate) fn name(text: &str) -> Result<String, String> {
@@ -22,14 +22,10 @@ pub(crate) fn job_name(text: &str) -> Result<String, String> {
 }
 
 /// Reads the slot of a job that is to run. A text that nothing has replaced is the same at each start, so the
-/// job would run only once. Doubtful texts, such as `a$b`, can be real names, and only get a warning.
+/// job would run only once.
 pub(crate) fn slot_to_run(text: &str) -> Result<String, String> {
-    let is_variable =
-        |bytes: &[u8]| bytes[0] == b'$' && bytes[1].is_ascii_uppercase() && bytes[2].is_ascii_uppercase();
-    if ["$(", "${", "{{", "`"].iter().any(|mark| text.contains(mark))
-        || text.as_bytes().windows(3).any(is_variable)
-    {
-        return Err("no shell or template has replaced this text, so the program would run once, and then never again. Start redlock in a shell, or use --every".to_owned());
+    if is_unexpanded(text) {
+        return Err("no shell or template has replaced this text, so the program would run once, and then never again. Start redlock in a shell, or use --cron".to_owned());
     }
     name(&slot_name(text)?)
 }
@@ -63,7 +59,7 @@ pub(crate) fn escaped_name(text: &str) -> Result<OsString, String> {
     Ok(OsString::from_vec(name))
 }
 
-/// Returns whether a shell would have replaced a part of this text, such as `$(date +%F)` or `$VERSION`.
+/// Returns whether a shell would have replaced a part of this text, such as `$(git describe)` or `$VERSION`.
 /// systemd and containers start programs without a shell, and templates use `{{ version }}`.
 pub(crate) fn is_unexpanded(text: &str) -> bool {
     let is_variable = |letter: char| letter.is_ascii_alphanumeric() || "_({".contains(letter);
@@ -81,8 +77,15 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     if duration > MAX { Err("is too large".to_owned()) } else { Ok(duration) }
 }
 
-/// Reads how long a slot lasts, or is remembered.
-pub(crate) fn time_of_slot(text: &str) -> Result<Duration, String> {
+/// Reads how long a slot is remembered. As in the library, `Duration::MAX` means for ever.
+pub(crate) fn remember(text: &str) -> Result<Duration, String> {
+    if text == "forever" {
+        return Ok(Duration::MAX);
+    }
+    time_of_slot(text).map_err(|error| format!("{error}. For a version, write forever"))
+}
+
+fn time_of_slot(text: &str) -> Result<Duration, String> {
     let time = duration(text)?;
     if time < MIN_SLOT_TIME { Err(format!("must be at least {MIN_SLOT_TIME:?}")) } else { Ok(time) }
 }
@@ -90,9 +93,9 @@ pub(crate) fn time_of_slot(text: &str) -> Result<Duration, String> {
 /// Reads the period of a schedule.
 pub(crate) fn period(text: &str) -> Result<Duration, String> {
     let period = time_of_slot(text)?;
-    // Long periods are named slots. If the record expired within one, the program could run twice.
-    if period > RECORD_OF_NAMED_SLOT {
-        return Err("must be at most 7d. For a monthly job, use --slot \"$(date +\\%Y-\\%m)\"".to_owned());
+    // If the record expired within a period, the program could run twice.
+    if period > LOCAL_RECORD_LIFE {
+        return Err("must be at most 7d. For a monthly job, use --cron '@monthly UTC'".to_owned());
     }
     Ok(period)
 }
@@ -103,10 +106,20 @@ mod tests {
 
     #[test]
     fn slot_that_nothing_has_replaced_is_refused() {
-        for text in ["$(date +%F)", "v$VERSION", "${v}", "`date`", "{{ .Values.version }}", "$CI", ""] {
+        for text in [
+            "$(date +%F)",
+            "v$VERSION",
+            "${v}",
+            "`date`",
+            "{{ .Values.version }}",
+            "$CI",
+            "$today",
+            "US$5",
+            "",
+        ] {
             assert!(slot_to_run(text).is_err(), "{text}");
         }
-        for text in ["v42", "100 $", "a$b", "$A", "$Ab", "$1", "{a}", "US$5", "Büro$Ä"] {
+        for text in ["v42", "100 $", "{a}", "Büro$Ä"] {
             assert_eq!(slot_to_run(text).as_deref(), Ok(text));
         }
     }

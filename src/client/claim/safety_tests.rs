@@ -217,7 +217,7 @@ async fn job_that_loses_the_lock_of_all_slots_starts_only_when_it_is_free_again(
     // The check of the scripts is the last step before the start.
     let probe = Value::from_wire(b"script-check:extend");
     let builder = filtered(&nodes, move |command| command.written_value() == Some(&probe));
-    let job = builder.connect_lazy().expect("valid").once("report").slot("today").no_overlap();
+    let job = builder.connect_lazy().expect("valid").once("report").slot("today", Duration::MAX).no_overlap();
     let take_over = async {
         while !nodes.keys(0).contains(&"redlock:once:report".to_owned()) {
             sleep(MOMENT).await;

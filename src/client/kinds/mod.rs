@@ -4,6 +4,7 @@
 //! `mutex.rs` acquires one lock. The others, and elections, consist of such locks.
 
 pub(crate) mod job;
+pub(crate) mod job_wait;
 pub(crate) mod mutex;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;

@@ -48,7 +48,8 @@ impl NodeLog {
             ConnectionState::Up(_) => self.reasons.clear(),
             ConnectionState::Down(reason)
             | ConnectionState::LoginRejected(reason)
-            | ConnectionState::Unfit(reason) => {
+            | ConnectionState::Unfit(reason)
+            | ConnectionState::Replica(reason) => {
                 let is_login = matches!(after, ConnectionState::LoginRejected(_));
                 let reason = if is_login { without_ids(reason) } else { reason.clone() };
                 if self.reasons.contains(&reason) {
@@ -65,7 +66,9 @@ impl NodeLog {
             (_, ConnectionState::Down(reason) | ConnectionState::LoginRejected(reason)) => {
                 warn!(node, reason, "node is not connected");
             }
-            (_, ConnectionState::Unfit(reason)) => error!(node, reason, "node can never vote"),
+            (_, ConnectionState::Unfit(reason) | ConnectionState::Replica(reason)) => {
+                error!(node, reason, "node can never vote")
+            }
             (_, ConnectionState::Connecting(_)) => {}
         }
     }

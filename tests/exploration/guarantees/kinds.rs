@@ -99,7 +99,7 @@ impl Call {
             Kind::Set => run!(redlock.mutex_all(self.resources()), plain),
             Kind::Semaphore => run!(redlock.semaphore("x", self.kind.max_holders()), plain),
             Kind::Once => {
-                let job = redlock.once("x").slot(self.variant.to_string()).no_overlap().wait();
+                let job = redlock.once("x").slot(self.variant.to_string(), Duration::MAX).no_overlap().wait();
                 let job = self.timeout.into_iter().fold(job, OnceJob::acquire_timeout);
                 return Ok(job.run(plain).await? == Once::Ran(()));
             }
@@ -118,7 +118,7 @@ impl Call {
             Kind::Set => redlock.mutex_all(self.resources()).into(),
             Kind::Semaphore => redlock.semaphore("x", self.kind.max_holders()).into(),
             Kind::Once => {
-                let job = redlock.once("x").slot(self.variant.to_string()).no_overlap();
+                let job = redlock.once("x").slot(self.variant.to_string(), Duration::MAX).no_overlap();
                 return Ok(job.run(async |_| ()).await? == Once::Ran(()));
             }
             Kind::Election => return Ok(redlock.election("x").try_campaign().await.unless_held()?.is_some()),

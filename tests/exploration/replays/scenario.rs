@@ -27,7 +27,8 @@ async fn work(process: &Process, store: &FencedStore<u64>) {
         let _ = redlock.fenced_mutex("account").run(deposit).await;
         let _ = redlock.rwlock("catalog").read().run(|_| sleep(SECOND / 10)).await;
         let _ = redlock.rwlock("catalog").write().run(|_| sleep(SECOND / 10)).await;
-        let _ = redlock.once("report").slot(round.to_string()).run(|_| sleep(SECOND / 5)).await;
+        let _ =
+            redlock.once("report").slot(round.to_string(), Duration::MAX).run(|_| sleep(SECOND / 5)).await;
         sleep(Duration::from_millis(process.random(1..4_000))).await;
     }
 }

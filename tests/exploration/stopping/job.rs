@@ -1,10 +1,12 @@
+use std::time::Duration;
+
 use redlock_quorum::{Once, Redlock, RunError};
 
 async fn backfill(
     redlock: &Redlock,
     copy_table: impl AsyncFn(u32),
 ) -> Result<Once<Result<(), &'static str>>, RunError> {
-    let done = redlock.once("backfill").slot("v42").no_overlap().wait().run(async |lock| {
+    let done = redlock.once("backfill").slot("v42", Duration::MAX).no_overlap().wait().run(async |lock| {
         for table in 0..3 {
             if lock.is_shutting_down() {
                 return Err("stopped early"); // `Ok` would record the job as done

@@ -194,7 +194,7 @@ mod job {
     #[tokio::test(start_paused = true)]
     async fn recipe_waits_for_another_version() {
         let nodes = redlock_quorum::testing::MemoryNodes::new(3);
-        let earlier = nodes.redlock().once("backfill").slot("v41").no_overlap();
+        let earlier = nodes.redlock().once("backfill").slot("v41", Duration::MAX).no_overlap();
         let start = tokio::time::Instant::now();
         tokio::spawn(earlier.run(|_lock| sleep(secs(60))));
         sleep(secs(1)).await;

@@ -111,7 +111,7 @@ fn thread_runs_a_job_once() {
     let nodes = memory_nodes(3);
     let client = || nodes.builder().connect_blocking().expect("in-memory nodes");
     let (redlock, other) = (client(), client());
-    let job = |redlock: &Redlock| redlock.once("migrate").slot("v42");
+    let job = |redlock: &Redlock| redlock.once("migrate").slot("v42", Duration::MAX);
     let failed = job(&redlock).run(|_| Err::<u32, _>("no disk space"));
     assert_eq!(failed.expect("a majority"), Once::Ran(Err("no disk space")));
     let panicked =
@@ -135,7 +135,7 @@ fn job_of_a_thread_returns_its_result_if_the_lock_was_lost() {
     for (slot, result, expected) in
         [("1", Ok(7), Once::NotRecorded(Ok(7))), ("2", Err("failed"), Once::Ran(Err("failed")))]
     {
-        let outcome = redlock.once("pay").slot(slot).run(|lock| {
+        let outcome = redlock.once("pay").slot(slot, Duration::MAX).run(|lock| {
             redlock.mutex(format!("once:pay:{slot}")).force_release().expect("a majority");
             while !lock.remaining().is_zero() {
                 thread::yield_now();
@@ -333,7 +333,8 @@ fn drop_on_a_thread_waits_for_the_release() {
 fn job_of_a_thread_follows_its_settings() {
     const LIMIT: Duration = Duration::from_secs(8);
     let redlock = memory_nodes(1).builder().connect_blocking().expect("in-memory nodes");
-    let job = |slot| redlock.once("pay").slot(slot).at_most_once().no_overlap().hold_at_most(LIMIT);
+    let job =
+        |slot| redlock.once("pay").slot(slot, Duration::MAX).at_most_once().no_overlap().hold_at_most(LIMIT);
     let failed = job("1").run(|lock| {
         assert!(lock.remaining() <= LIMIT + Duration::from_secs(1));
         assert_eq!(job("2").run(|_| ()).expect("a majority"), Once::Skipped(Skipped::Running));

@@ -120,8 +120,8 @@ mod asynchronous {
     #[test]
     fn each_verb_of_a_job_reports_work_that_stops_at_the_loss() {
         let kinds: [Kind<Redlock, OnceJob>; 2] = [
-            ("job", |redlock| redlock.once("a").slot("1")),
-            ("job without overlap", |redlock| redlock.once("a").slot("1").no_overlap()),
+            ("job", |redlock| redlock.once("a").slot("1", Duration::MAX)),
+            ("job without overlap", |redlock| redlock.once("a").slot("1", Duration::MAX).no_overlap()),
         ];
         let verbs: [Verb<OnceJob>; 2] = [
             ("run", |job| wait(job.run(work!(async))), "Ok(NotRecorded(()))", Keys),
@@ -185,8 +185,8 @@ mod blocking {
     #[test]
     fn each_verb_of_a_job_reports_work_that_stops_at_the_loss() {
         let kinds: [Kind<Redlock, OnceJob>; 2] = [
-            ("job", |redlock| redlock.once("a").slot("1")),
-            ("job without overlap", |redlock| redlock.once("a").slot("1").no_overlap()),
+            ("job", |redlock| redlock.once("a").slot("1", Duration::MAX)),
+            ("job without overlap", |redlock| redlock.once("a").slot("1", Duration::MAX).no_overlap()),
         ];
         assert_table(connect, &kinds, &[("run", |job| shown(job.run(work!())), "Ok(NotRecorded(()))", Keys)]);
     }

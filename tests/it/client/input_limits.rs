@@ -140,7 +140,14 @@ async fn group_above_the_limit_is_refused_by_each_kind() {
             redlock.semaphore("c", 2).group(&group).acquire().await.err().map(|error| error.to_string()),
             redlock.rwlock("d").write().group(&group).acquire().await.err().map(|error| error.to_string()),
             redlock.election("e").group(&group).campaign().await.err().map(|error| error.to_string()),
-            redlock.once("f").slot("1").group(&group).inspect().await.err().map(|error| error.to_string()),
+            redlock
+                .once("f")
+                .slot("1", Duration::MAX)
+                .group(&group)
+                .inspect()
+                .await
+                .err()
+                .map(|error| error.to_string()),
         ] {
             assert_eq!(error.is_some_and(|error| error.starts_with("group is")), is_refused);
         }

@@ -39,7 +39,7 @@ async fn each_kind_excludes_other_clients_at_the_first_try() {
     excludes!(ours.semaphore("e", 1), theirs.semaphore("e", 1));
     excludes!(ours.rwlock("f").read(), theirs.rwlock("f").write());
 
-    let job = |redlock: &Redlock| redlock.once("job").slot("1").run(async |_lock| ());
+    let job = |redlock: &Redlock| redlock.once("job").slot("1", Duration::MAX).run(async |_lock| ());
     assert_eq!(job(&ours).await.expect("an answer"), Once::Ran(()));
     assert_eq!(job(&theirs).await.expect("an answer"), Once::Skipped(Skipped::Done));
 
@@ -181,7 +181,7 @@ async fn helper_prints_a_token() {
     let redlock = client("restart");
     // With servers, tokens would continue ten minutes ahead of the clock.
     redlock.reconfigure().await.expect("nothing to do");
-    let job = redlock.once("job").slot("1").at_most_once().run(async |_lock| ()).await;
+    let job = redlock.once("job").slot("1", Duration::MAX).at_most_once().run(async |_lock| ()).await;
     assert_eq!(job.expect("an answer"), Once::Ran(()));
     let guard = redlock.fenced_mutex("a").acquire().await.expect("free");
     println!("token={}", guard.fencing_token());

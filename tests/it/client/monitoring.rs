@@ -39,7 +39,7 @@ async fn missed_periods_are_counted_from_zero() {
     let _recording = metrics::set_default_local_recorder(&recorder);
     for (group, result) in [("works", Ok(())), ("fails", Err(()))] {
         let job = memory_nodes(1).redlock().once("a").every(PERIOD).group(group);
-        timeout(PERIOD * 3, job.run_on_schedule(async |_, _| result)).await.expect_err("it does not end");
+        timeout(PERIOD * 4, job.run_on_schedule(async |_, _| result)).await.expect_err("it does not end");
     }
     let recorded = recorded(&recorder);
     let missed = |group| recorded[&format!("redlock_missed_periods_total {group}")][0];

@@ -62,11 +62,11 @@ async fn run_whose_release_shows_a_loss_fails() {
 #[tokio::test(start_paused = true)]
 async fn job_whose_release_shows_a_loss_is_not_recorded() {
     let nodes = memory_nodes(3);
-    let job = nodes.redlock().once("a").slot("1");
+    let job = nodes.redlock().once("a").slot("1", Duration::MAX);
     let outcome = job.clone().run(async |_| nodes.lose("once:a:1")).await;
     assert_eq!(outcome.expect("free"), Once::NotRecorded(()));
     // This record was written while the lock was held.
-    let outcome = job.slot("2").at_most_once().run(async |_| nodes.lose("once:a:2")).await;
+    let outcome = job.slot("2", Duration::MAX).at_most_once().run(async |_| nodes.lose("once:a:2")).await;
     assert_eq!(outcome.expect("free"), Once::Ran(()));
 }
 

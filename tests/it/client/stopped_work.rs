@@ -45,7 +45,7 @@ async fn run_blocking_is_lost_only_if_the_work_has_seen_the_loss() {
 async fn run_to_end_and_jobs_keep_their_results_after_a_seen_loss() {
     let redlock = builder().connect_lazy().expect("valid");
     assert_eq!(redlock.mutex("a").run_to_end(|lock| lock.lost()).await.expect("free"), Finished::Held(()));
-    let job = redlock.once("b").slot("1").run_to_end(|lock| lock.lost());
+    let job = redlock.once("b").slot("1", Duration::MAX).run_to_end(|lock| lock.lost());
     assert_eq!(job.await.expect("free"), Once::Ran(()));
 }
 
@@ -59,7 +59,7 @@ async fn job_runs_again_only_if_it_has_seen_the_loss() {
     for (looks, first, second) in
         [(true, Once::NotRecorded(()), Once::Ran(())), (false, Once::Ran(()), Once::Skipped(Skipped::Done))]
     {
-        let job = builder().connect_lazy().expect("valid").once("a").slot("1").no_overlap();
+        let job = builder().connect_lazy().expect("valid").once("a").slot("1", Duration::MAX).no_overlap();
         let run = job.clone().run(async |lock| {
             jump_into_the_margin(&lock);
             assert!(!looks || lock.is_lost());
@@ -73,7 +73,7 @@ async fn job_runs_again_only_if_it_has_seen_the_loss() {
 async fn loss_that_is_seen_after_the_return_keeps_a_job_recorded() {
     let nodes = memory_nodes(1);
     let redlock = nodes.builder().connect_lazy().expect("valid");
-    let job = redlock.once("a").slot("1").hold_at_most(secs(5)).margin(secs(4));
+    let job = redlock.once("a").slot("1", Duration::MAX).hold_at_most(secs(5)).margin(secs(4));
     let run = job.run(async |lock| {
         sleep(ms(950)).await;
         // The margin begins while the record is on its way.
@@ -87,7 +87,7 @@ async fn loss_that_is_seen_after_the_return_keeps_a_job_recorded() {
 async fn run_to_end_records_no_job_that_stops_without_its_lock() {
     for are_keys_gone in [true, false] {
         let nodes = memory_nodes(3);
-        let job = nodes.redlock().once("a").slot("1");
+        let job = nodes.redlock().once("a").slot("1", Duration::MAX);
         let run = job.clone().hold_at_most(MINUTE).run_to_end(async |lock| {
             if are_keys_gone {
                 nodes.lose("once:a:1");

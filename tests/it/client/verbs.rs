@@ -71,7 +71,7 @@ async fn timeout_of_zero_makes_one_attempt() {
             assert!(matches!(lock.acquire().await, Err(AcquireError::Held(_))), "{lock:?}");
         }
     }
-    let job = || nodes.redlock().once("a").slot("1").wait().acquire_timeout(Duration::ZERO);
+    let job = || nodes.redlock().once("a").slot("1", Duration::MAX).wait().acquire_timeout(Duration::ZERO);
     hang(job()).await;
     assert!(matches!(job().run(async |_| ()).await, Err(RunError::Acquire(AcquireError::Held(_)))));
     assert!(start.elapsed() < SECOND);
@@ -125,7 +125,7 @@ async fn set_with_hold_at_least_keeps_only_the_locks_that_it_used() {
 #[tokio::test(start_paused = true)]
 async fn hung_job_with_hold_at_most_lets_later_slots_run() {
     let nodes = memory_nodes(3);
-    let job = |slot| nodes.redlock().once("a").slot(slot).no_overlap().hold_at_most(MINUTE);
+    let job = |slot| nodes.redlock().once("a").slot(slot, Duration::MAX).no_overlap().hold_at_most(MINUTE);
     let (start, hung) = (Instant::now(), hang(job("1")).await);
     assert_eq!(job("2").run(async |_| ()).await.expect("answered"), Once::Skipped(Skipped::Running));
     // The wait for the hung job does not count.
@@ -141,7 +141,7 @@ async fn hung_job_with_hold_at_most_lets_later_slots_run() {
 #[tokio::test(start_paused = true)]
 async fn hung_job_with_hold_at_most_lets_its_slot_run_again() {
     let nodes = memory_nodes(3);
-    let job = || nodes.redlock().once("a").slot("1").hold_at_most(MINUTE);
+    let job = || nodes.redlock().once("a").slot("1", Duration::MAX).hold_at_most(MINUTE);
     let _hung = hang(job()).await;
     assert_eq!(
         job().wait().acquire_timeout(2 * MINUTE).run(async |_| ()).await.expect("free"),
@@ -152,7 +152,7 @@ async fn hung_job_with_hold_at_most_lets_its_slot_run_again() {
 #[tokio::test(start_paused = true)]
 async fn waiting_job_ends_at_its_own_timeout() {
     let nodes = memory_nodes(3);
-    let job = |slot| nodes.redlock().once("a").slot(slot).no_overlap();
+    let job = |slot| nodes.redlock().once("a").slot(slot, Duration::MAX).no_overlap();
     let _hung = hang(job("1")).await;
     for slot in ["1", "2"] {
         let start = Instant::now();
@@ -165,7 +165,7 @@ async fn waiting_job_ends_at_its_own_timeout() {
 #[tokio::test(start_paused = true)]
 async fn hung_job_can_be_inspected_and_released_by_force() {
     let nodes = memory_nodes(3);
-    let job = |slot| nodes.redlock().once("a").slot(slot).no_overlap();
+    let job = |slot| nodes.redlock().once("a").slot(slot, Duration::MAX).no_overlap();
     let hung = hang(job("1").ttl(SECOND).metadata("import")).await;
     let status = job("1").inspect().await.expect("answered");
     assert_eq!((status.lock().metadata(), status.lock().expires_in()), (Some("import"), Some(SECOND)));
@@ -183,13 +183,16 @@ async fn job_that_runs_to_its_end_returns_its_result_after_a_loss() {
         Ok::<_, ()>(42)
     };
     let job = nodes.redlock().once("a");
-    assert_eq!(job.clone().slot("1").run_to_end(charge).await.expect("free"), Once::NotRecorded(Ok(42)));
-    assert_eq!(job.slot("2").run_to_end(charge).await.expect("free"), Once::Ran(Ok(42)));
+    assert_eq!(
+        job.clone().slot("1", Duration::MAX).run_to_end(charge).await.expect("free"),
+        Once::NotRecorded(Ok(42))
+    );
+    assert_eq!(job.slot("2", Duration::MAX).run_to_end(charge).await.expect("free"), Once::Ran(Ok(42)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn invalid_setting_of_a_job_is_reported_by_its_name() {
-    let job = memory_nodes(1).redlock().once("a").slot("1").no_overlap();
+    let job = memory_nodes(1).redlock().once("a").slot("1", Duration::MAX).no_overlap();
     for (name, job) in
         [("hold_at_most", job.clone().hold_at_most(Duration::ZERO)), ("ttl", job.ttl(Duration::ZERO))]
     {

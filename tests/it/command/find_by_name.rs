@@ -31,7 +31,7 @@ fn advice<'a>(text: &'a str, start: &str) -> (&'a str, &'a str) {
 async fn name_in_the_crontab_leads_to_the_command_that_stops_the_program() {
     let cluster = server_without_scan().await;
     for (line, name, what) in [
-        ("once db:import --slot 1 --no-overlap", "db:import", "the job with --no-overlap"),
+        ("once db:import --slot 1 --remember forever --no-overlap", "db:import", "the job with --no-overlap"),
         ("once report --every 5m", "report", "the job in "),
         ("once backup --every 1d", "backup", "the job in "),
         ("once mail --every 1h", "once:mail", "the job in "),
@@ -64,7 +64,11 @@ async fn name_in_the_crontab_leads_to_the_command_that_stops_the_program() {
 async fn unescaped_name_of_a_done_job_leads_to_its_rerun() {
     let cluster = server_without_scan().await;
     for (job, slot) in [("db:backfill", "v42"), ("50%", "v42"), ("a%3Ab", "1"), ("app:db:seed", "12:30")] {
-        let once = async || run(&cluster, &["once", job, "--slot", slot, "--", "echo", "ran"]).await.1;
+        let once = async || {
+            run(&cluster, &["once", job, "--slot", slot, "--remember", "forever", "--", "echo", "ran"])
+                .await
+                .1
+        };
         let typed = format!("once:{job}:{slot}");
         assert_eq!(once().await, "ran\n");
         for arguments in [&["release", &typed, "--yes"][..], &["status", &typed]] {
@@ -87,7 +91,8 @@ async fn unescaped_name_of_a_running_job_leads_to_its_status() {
         let typed = format!("once:{job}");
         let (code, output, _) = run(&cluster, &["status", &typed]).await;
         assert!(code == 0 && output.starts_with("not done\nlock: free"), "{output}");
-        let (_, status) = advice(&output, &format!("If you mean a job {job}, add its --every or --slot"));
+        let (_, status) =
+            advice(&output, &format!("If you mean a job {job}, add its --cron, --every or --slot"));
         let (_, output, _) = bash(&cluster, &format!("{status} --slot 7")).await;
         assert!(output.contains("held by anna"), "{status}: {output}");
         let (_, json, _) = run(&cluster, &["status", &typed, "--json"]).await;
@@ -110,7 +115,10 @@ async fn offer_to_delete_names_its_job_if_two_are_typed_alike() {
     let jobs = [("backup", "once:backup"), ("backup:db", "once:backup%3Adb")];
     let _guards =
         join_all(jobs.map(async |(_, lock)| reserved_mutex(&client, lock).await.expect("free"))).await;
-    assert_eq!(run(&cluster, &["once", "backup", "--slot", "db", "--", "true"]).await.0, 0);
+    assert_eq!(
+        run(&cluster, &["once", "backup", "--slot", "db", "--remember", "forever", "--", "true"]).await.0,
+        0
+    );
     let (_, before_question, _) = run(&cluster, &["release", "once:backup:db"]).await;
     assert!(before_question.contains("once:backup:db is slot db of the job backup."), "{before_question}");
     // The first release deletes the record, and the second finds nothing.
@@ -157,8 +165,9 @@ async fn status_with_the_options_of_a_job_shows_whether_it_has_run() {
         [("a:b --slot v42", None), ("c --every 7m", Some(420)), ("d --every 1d", Some(86_400))]
     {
         assert!(run(format!("status {job}")).await.starts_with("not done\nlock: free"), "{job}");
+        let remember = if seconds.is_none() { " --remember forever" } else { "" };
         for _ in 0..2 {
-            assert_eq!(run(format!("once {job} -- echo ran")).await, "ran\n", "{job}");
+            assert_eq!(run(format!("once {job}{remember} -- echo ran")).await, "ran\n", "{job}");
             assert!(run(format!("status {job} --json")).await.contains(r#""is_done":true"#), "{job}");
             let status = run(format!("status {job}")).await;
             assert!(status.starts_with("done since"), "{job}: {status}");
@@ -178,10 +187,10 @@ async fn free_name_gets_a_hint_and_release_says_that_it_did_nothing() {
     for (verb, start) in [("status", "free\n"), ("release", "a: nothing to delete")] {
         let (code, output, _) = run(&cluster, &[verb, "a"]).await;
         assert!(code == 0 && output.starts_with(start), "{output}");
-        assert_eq!(advice(&output, "add its --every or --slot").1, "redlock status a");
+        assert_eq!(advice(&output, "add its --cron, --every or --slot").1, "redlock status a");
     }
     let (_, output, _) = run(&cluster, &["status", "once:50%"]).await;
-    assert_eq!(advice(&output, "add its --every or --slot").1, "redlock status 50%");
+    assert_eq!(advice(&output, "add its --cron, --every or --slot").1, "redlock status 50%");
 }
 
 #[tokio::test]

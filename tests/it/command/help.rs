@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-const CRON_LINE: &str = "  0 * * * *  /usr/local/bin/redlock once report --every 1h --no-overlap --max-time 15m --wait -- /srv/report.sh";
+const CRON_LINE: &str = "  0 * * * *  /usr/local/bin/redlock once report --cron '0 * * * * UTC' --no-overlap --max-time 15m --wait -- /srv/report.sh";
 
 fn help(verb: &str, columns: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));

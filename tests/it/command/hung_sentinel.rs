@@ -34,7 +34,7 @@ async fn messages(mut command: Command) -> String {
 #[tokio::test]
 async fn short_call_does_not_wait_for_a_hung_sentinel() {
     let watched = with_a_hung_sentinel().await;
-    for arguments in ["run job -- true", "once job --slot 1 -- true"] {
+    for arguments in ["run job -- true", "once job --slot 1 --remember forever -- true"] {
         until(&format!("a quick call of `{arguments}`"), async || {
             let start = Instant::now();
             messages(command(&watched, arguments)).await;

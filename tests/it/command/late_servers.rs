@@ -12,13 +12,13 @@ use harness::clock::Clock;
 use harness::process::Directory;
 use harness::proxy::{Direction, Proxy};
 use harness::sentinels::Watched;
-use harness::{Cluster, PROMPT, Server, promptly, soon, until};
+use harness::{Cluster, PROMPT, Server, over, promptly, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 
 use super::recipes::recipe;
-use crate::common::{HOUR, reserved_mutex, secs};
+use crate::common::{HOUR, connected, reserved_mutex, secs};
 
 const STILL_WAITS: &str = "still waits, because";
 
@@ -174,7 +174,7 @@ async fn extra_lengthy_job_gives_up_on_a_late_server_that_refuses_writes() {
 #[tokio::test]
 async fn job_with_a_long_period_announces_five_minutes() {
     let server = dead_server().await;
-    for slot in ["--slot 1", "--slot 1 --remember 1h", "--every 1d"] {
+    for slot in ["--slot 1 --remember forever", "--slot 1 --remember 1h", "--every 1d"] {
         let message = start(&server.address(), &format!("once a {slot} --wait -v")).says("tries again").await;
         assert!(announced(&message).is_some_and(|time| (secs(290)..=secs(300)).contains(&time)), "{message}");
     }
@@ -185,9 +185,9 @@ async fn command_without_wait_or_login_gives_up_after_its_connects() {
     let (dead, locked) = (dead_server().await, Server::start_with(&["--requirepass", "new"]).await);
     let cases = [
         (&dead, "run a", "cannot reach"),
-        (&dead, "once a --slot 1", "cannot reach"),
+        (&dead, "once a --slot 1 --remember forever", "cannot reach"),
         (&locked, "run a --wait 1h", "a password is required"),
-        (&locked, "once a --slot 1 --wait", "a password is required"),
+        (&locked, "once a --slot 1 --remember forever --wait", "a password is required"),
     ];
     join_all(cases.map(async |(server, line, cause)| {
         let ended = start(&server.address(), line).end().await;
@@ -201,7 +201,10 @@ async fn command_without_wait_or_login_gives_up_after_its_connects() {
 #[tokio::test]
 async fn extra_lengthy_if_unreachable_run_starts_the_program_after_the_connects() {
     let server = dead_server().await;
-    let lines = ["run a --wait 1h --if-unreachable run", "once a --slot 1 --wait --if-unreachable run"];
+    let lines = [
+        "run a --wait 1h --if-unreachable run",
+        "once a --slot 1 --remember forever --wait --if-unreachable run",
+    ];
     for ended in join_all(lines.map(|line| start(&server.address(), line).end())).await {
         ended.assert_ran();
     }
@@ -400,4 +403,62 @@ async fn extra_lengthy_recipe_of_a_backup_outlasts_an_earlier_crash_of_the_maste
     let ends = join_all(machines.map(Started::end)).await;
     assert!(ends.iter().all(|ended| ended.code == 0), "{ends:#?}");
     assert_eq!(ends.iter().map(|ended| &*ended.output).collect::<String>(), "rows\n");
+}
+
+#[tokio::test]
+async fn commands_wait_out_a_demoted_master() {
+    let server = Server::start().await;
+    server.type_in::<()>("REPLICAOF 127.0.0.1 1").await;
+    let lines = ["once a --every 1d --wait -v", "once b --every 1d -v", "run c -v"];
+    let mut commands = lines.map(|line| start(&server.address(), line));
+    for command in &mut commands {
+        assert!(command.says("tries again").await.contains("is a replica"));
+    }
+    server.type_in::<()>("REPLICAOF NO ONE").await;
+    for ended in join_all(commands.map(Started::end)).await {
+        ended.assert_ran();
+    }
+}
+
+#[tokio::test]
+async fn extra_lengthy_job_waits_out_a_master_that_is_demoted_for_longer_than_its_connects() {
+    let server = Server::start().await;
+    server.type_in::<()>("REPLICAOF 127.0.0.1 1").await;
+    let mut job = start(&server.address(), "once a --every 1d --wait");
+    job.says(STILL_WAITS).await;
+    server.type_in::<()>("REPLICAOF NO ONE").await;
+    job.end().await.assert_ran();
+}
+
+#[tokio::test]
+async fn demoted_master_starts_no_program_without_a_lock() {
+    let server = Server::start().await;
+    let _held = connected(over([server.address()])).await.mutex("a").acquire().await.expect("free");
+    let mut waiter = start(&server.address(), "run a --wait 4s --if-unreachable run -v");
+    waiter.says("held by").await;
+    server.type_in::<()>("REPLICAOF 127.0.0.1 1").await;
+    let late = start(&server.address(), "run b --wait 2s --if-unreachable run");
+    late.end().await.assert_gave_up("replica");
+    let ended = waiter.end().await;
+    assert!(ended.output.is_empty() && ended.code != 0, "{ended:?}");
+}
+
+#[tokio::test]
+async fn lengthy_blocked_job_warns_and_gives_up_without_running_unlocked() {
+    let (server, mut dying) = (Server::start().await, Server::start().await);
+    let line = "once a --every 1s --no-overlap --wait --if-unreachable run";
+    for server in [&server, &dying] {
+        server.type_in::<()>("SET redlock:once:a hung").await;
+    }
+    let mut jobs = [&server, &dying].map(|server| start(&server.address(), line));
+    for job in &mut jobs {
+        assert!(
+            job.says("still waits at its next scheduled time").await.contains("another run has not ended")
+        );
+    }
+    dying.kill();
+    for ended in join_all(jobs.map(Started::end)).await {
+        ended.assert_gave_up("blocked until its third scheduled time");
+        assert!(ended.after >= secs(30) && !ended.messages.contains("next scheduled time"), "{ended:?}");
+    }
 }

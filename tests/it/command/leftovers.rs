@@ -19,7 +19,8 @@ async fn is_recorded(cluster: &Cluster) -> bool {
 /// Returns when the script has exited with 0, and only its filter runs.
 async fn job_with_a_filter(cluster: &Cluster, filter: &str) -> Holder {
     let script = format!("sleep 60 & echo $! >timer; exec > >({filter}); read _");
-    let mut holder = Holder::start(cluster, "once job --slot 1 --grace 100s", "bash", &script).await;
+    let mut holder =
+        Holder::start(cluster, "once job --slot 1 --remember forever --grace 100s", "bash", &script).await;
     holder.send_line();
     until("the watchdog ends the orphaned sleep", async || !holder.runs("timer")).await;
     holder
@@ -40,7 +41,7 @@ async fn filter_of_a_finished_job_completes_despite_usr1() {
 
 #[tokio::test]
 async fn signal_after_exit_code_0_stops_and_names_the_rest() {
-    let verbs = ["run job", "once job --slot 1", "run job --forward-to program"];
+    let verbs = ["run job", "once job --slot 1 --remember forever", "run job --forward-to program"];
     let cases = verbs.into_iter().flat_map(|verb| [Signal::TERM, Signal::HUP].map(|signal| (verb, signal)));
     join_all(cases.map(async |(verb, signal)| {
         let cluster = Cluster::start(1).await;
@@ -70,7 +71,7 @@ async fn job_whose_filter_is_signalled_directly_is_not_recorded() {
 async fn job_that_ends_its_helpers_with_kill_0_is_recorded() {
     let cluster = Cluster::start(1).await;
     let script = "(: >worker; sleep 60; :) & read _; trap '' TERM; kill 0";
-    let mut holder = Holder::start(&cluster, "once job --slot 1", "sh", script).await;
+    let mut holder = Holder::start(&cluster, "once job --slot 1 --remember forever", "sh", script).await;
     holder.send_line();
     assert_eq!((holder.exit_code().await, is_recorded(&cluster).await), (Some(0), true));
 }
@@ -78,7 +79,9 @@ async fn job_that_ends_its_helpers_with_kill_0_is_recorded() {
 #[tokio::test]
 async fn job_with_an_endless_helper_is_recorded_and_names_the_remedies() {
     let cluster = Cluster::start(1).await;
-    let mut holder = Holder::start(&cluster, "once job --slot 1 --grace 1s", "sh", "sh work & read _").await;
+    let mut holder =
+        Holder::start(&cluster, "once job --slot 1 --remember forever --grace 1s", "sh", "sh work & read _")
+            .await;
     holder.send_line();
     assert_eq!((holder.exit_code().await, is_recorded(&cluster).await), (Some(124), true));
     let messages = holder.read("messages");
@@ -94,7 +97,20 @@ async fn job_with_an_endless_helper_is_recorded_and_names_the_remedies() {
 #[tokio::test]
 async fn max_time_after_the_first_process_keeps_the_result() {
     let cluster = Cluster::start(1).await;
-    let job = ["once", "job", "--slot", "1", "--max-time", "3s", "--", "sh", "-c", "(sleep 4; echo rows) &"];
+    let job = [
+        "once",
+        "job",
+        "--slot",
+        "1",
+        "--remember",
+        "forever",
+        "--max-time",
+        "3s",
+        "--",
+        "sh",
+        "-c",
+        "(sleep 4; echo rows) &",
+    ];
     let (code, output, _) = run(&cluster, &job).await;
     assert_eq!((code, output.as_str(), is_recorded(&cluster).await), (0, "rows\n", true));
 }

@@ -62,10 +62,10 @@ async fn wrong_command_line_gets_advice_for_its_mistake() {
     const WAIT: &str = "--wait takes no time in 'redlock once'";
     let cluster = Cluster::start(1).await;
     for (line, advice, misleading) in [
-        ("once a --slot 1 --wait 30s -- true", WAIT, "before the program"),
-        ("once --wait 30s a --slot 1 -- true", WAIT, "before the program"),
-        ("once a --slot 1 --wait=30s -- true", WAIT, "before the program"),
-        ("once a --slot 1 --wait true", "before the program", WAIT),
+        ("once a --slot 1 --remember forever --wait 30s -- true", WAIT, "before the program"),
+        ("once --wait 30s a --slot 1 --remember forever -- true", WAIT, "before the program"),
+        ("once a --slot 1 --remember forever --wait=30s -- true", WAIT, "before the program"),
+        ("once a --slot 1 --remember forever --wait true", "before the program", WAIT),
         ("run once --wait 30s true", "before the program", WAIT),
         (
             "run a --max-ttl 30s -- true",
@@ -113,8 +113,7 @@ async fn kinds_with_the_same_name_are_different_locks_as_the_help_says() {
         let (_, help, _) = run(&cluster, arguments).await;
         assert!(help.contains("'run x', 'run x --at-most 1' and 'once x' are different locks"), "{help}");
     }
-    let line =
-        r#"redlock run x -- "${c[@]}" run x --at-most 1 -- "${c[@]}" once x --slot SLOT -- "${c[@]}" list"#;
+    let line = r#"redlock run x -- "${c[@]}" run x --at-most 1 -- "${c[@]}" once x --slot SLOT --remember forever -- "${c[@]}" list"#;
     let (_, table, error) = bash(&cluster, line).await;
     let names: Vec<_> = table.lines().skip(1).filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(names, ["once:x:SLOT", "semaphore:x:1", "x"], "{error}");
@@ -188,7 +187,12 @@ async fn json_escapes_what_could_control_a_terminal() {
 
 #[tokio::test]
 async fn memory_address_is_refused_by_each_verb() {
-    for line in ["run a --if-unreachable run -- echo ran", "once a --slot 1 -- echo ran", "status", "list"] {
+    for line in [
+        "run a --if-unreachable run -- echo ran",
+        "once a --slot 1 --remember forever -- echo ran",
+        "status",
+        "list",
+    ] {
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
         command.args(line.split(' ')).env("REDLOCK_NODES", "memory://");
         let output = promptly(command.output()).await.expect("started");
@@ -207,7 +211,9 @@ async fn invalid_nodes_are_named_with_their_file_or_variable() {
         assert_eq!(output.status.code(), Some(125), "{output:?}");
         String::from_utf8(output.stderr).expect("UTF-8")
     };
-    for line in ["run a --if-unreachable run -- true", "once a --slot 1 -- true", "status", "list"] {
+    for line in
+        ["run a --if-unreachable run -- true", "once a --slot 1 --remember forever -- true", "status", "list"]
+    {
         let command =
             || tokio::process::Command::from(command_without_settings(env!("CARGO_BIN_EXE_redlock")));
         for (text, expected) in [
@@ -261,9 +267,11 @@ async fn server_that_is_listed_twice_is_reported() {
     let addresses = cluster.addresses();
     let nodes =
         format!("{},{},{}", addresses[0], addresses[1], addresses[1].replace("127.0.0.1", "localhost"));
-    for arguments in
-        [&["run", "a", "--", "true"][..], &["once", "a", "--slot", "1", "--", "true"], &["status"]]
-    {
+    for arguments in [
+        &["run", "a", "--", "true"][..],
+        &["once", "a", "--slot", "1", "--remember", "forever", "--", "true"],
+        &["status"],
+    ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_redlock"));
         command.args(arguments).env("REDLOCK_NODES", &nodes);
         let ended = on_thread(move || command.output()).await;
@@ -341,7 +349,7 @@ async fn failed_release_gives_one_warning_and_keeps_the_exit_code() {
         "run a --at-most 2",
         "run a --read",
         "run a --write",
-        "once a --slot 1 --no-overlap",
+        "once a --slot 1 --remember forever --no-overlap",
     ];
     futures::future::join_all(kinds.map(async |kind| {
         let cluster = servers_for_fenced_locks(1).await;

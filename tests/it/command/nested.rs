@@ -40,8 +40,12 @@ enum End {
 async fn inner_program_has_ended_when_the_outer_command_exits() {
     let cases: [(&[&str], &[&str], End); 12] = [
         (&["run job --max-time 8s --grace 100ms", "run b"], &[], End::MaxTime),
-        (&["run job --grace 100ms", "once b --slot 1"], &[], End::Term),
-        (&["once job --slot 1 --grace 100ms", "run b --at-most 2", "run c --read"], &[], End::Term),
+        (&["run job --grace 100ms", "once b --slot 1 --remember forever"], &[], End::Term),
+        (
+            &["once job --slot 1 --remember forever --grace 100ms", "run b --at-most 2", "run c --read"],
+            &[],
+            End::Term,
+        ),
         (&["run job", "run b --write"], &[], End::LockDeleted),
         (&["run job", "run b"], &[], End::InnerKilled),
         (&["run job", "run b", "run c"], &[], End::InnerKilled),

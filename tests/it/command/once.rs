@@ -36,7 +36,7 @@ async fn unknown_time_zone_is_refused_if_the_slot_depends_on_it() {
         ("No/Where", "status a --every 1d", 1),
         ("No/Where", "status a", 0),
         ("No/Where", "once b --every 1h -- true", 0),
-        ("No/Where", "once c --slot 1 -- true", 0),
+        ("No/Where", "once c --slot 1 --remember forever -- true", 0),
         ("AAA-12", "once d --every 1d -- true", 0),
         ("Etc/UTC", "once e --every 1d -- true", 0),
         ("", "once f --every 1d -- true", 0),
@@ -135,22 +135,52 @@ async fn mounted_time_zone_is_refused_unless_tz_names_a_zone() {
 async fn job_without_overlap_is_skipped_while_an_earlier_run_continues() {
     let cluster = Cluster::start(1).await;
     let mut first = redlock(&cluster);
-    first.args(["once", "report", "--slot", "1", "--no-overlap", "--", "sh", "-c", "echo started; read _"]);
+    first.args([
+        "once",
+        "report",
+        "--slot",
+        "1",
+        "--remember",
+        "forever",
+        "--no-overlap",
+        "--",
+        "sh",
+        "-c",
+        "echo started; read _",
+    ]);
     let mut first = first.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("started");
     let mut output = first.stdout.take().expect("a pipe");
     on_thread(move || output.read_exact(&mut [0; 8])).await.expect("a line");
 
-    let second = ["once", "report", "--slot", "2", "--no-overlap", "-v", "--", "echo", "ran"];
+    let second =
+        ["once", "report", "--slot", "2", "--remember", "forever", "--no-overlap", "-v", "--", "echo", "ran"];
     let (code, output, error) = run(&cluster, &second).await;
     assert!(code == 0 && output.is_empty(), "{output}");
     assert!(error.contains("has not finished an earlier run"), "{error}");
     let (_, status, _) = run(&cluster, &["status", "once:report"]).await;
     assert!(status.starts_with("held by"), "{status}");
     // Without the option, both run.
-    assert_eq!(run(&cluster, &["once", "report", "--slot", "3", "--", "echo", "ran"]).await.1, "ran\n");
+    assert_eq!(
+        run(&cluster, &["once", "report", "--slot", "3", "--remember", "forever", "--", "echo", "ran"])
+            .await
+            .1,
+        "ran\n"
+    );
 
     let mut third = redlock(&cluster);
-    third.args(["once", "report", "--slot", "4", "--no-overlap", "--wait", "-v", "--", "true"]);
+    third.args([
+        "once",
+        "report",
+        "--slot",
+        "4",
+        "--remember",
+        "forever",
+        "--no-overlap",
+        "--wait",
+        "-v",
+        "--",
+        "true",
+    ]);
     let mut third = tokio::process::Command::from(third);
     let mut third = third.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("started");
     let mut messages = tokio::io::BufReader::new(third.stderr.take().expect("a pipe")).lines();
@@ -197,7 +227,8 @@ async fn assert_names_its_rerun(cluster: &Cluster, messages: &str) {
     let last = messages.lines().last().unwrap_or_default();
     assert!(last.contains("the program did not start, but the job is recorded as done"), "{messages}");
     let (_, rerun) = last.split_once("To run it again: ").expect("a command");
-    let job = ["once", "db:seed", "--slot", "1", "--at-most-once", "--", "echo", "ran"];
+    let job =
+        ["once", "db:seed", "--slot", "1", "--remember", "forever", "--at-most-once", "--", "echo", "ran"];
     assert_eq!(run(cluster, &job).await.1, "");
     // `bash` adds this option itself.
     let release = rerun.split(" --config ").next().expect("a command");
@@ -209,9 +240,11 @@ async fn assert_names_its_rerun(cluster: &Cluster, messages: &str) {
 async fn recorded_job_whose_program_cannot_start_names_its_rerun() {
     for (program, expected) in [("/missing", 127), ("/dev/null", 126)] {
         let cluster = Cluster::start(1).await;
-        let (code, _, messages) = run(&cluster, &["once", "db:seed", "--slot", "1", "--", program]).await;
+        let (code, _, messages) =
+            run(&cluster, &["once", "db:seed", "--slot", "1", "--remember", "forever", "--", program]).await;
         assert!(code == expected && !messages.contains("recorded"), "{code}: {messages}");
-        let job = ["once", "db:seed", "--slot", "1", "--at-most-once", "--", program];
+        let job =
+            ["once", "db:seed", "--slot", "1", "--remember", "forever", "--at-most-once", "--", program];
         let (code, _, messages) = run(&cluster, &job).await;
         assert_eq!(code, expected, "{messages}");
         assert!(messages.contains("because of --at-most-once. To run it again: "), "{messages}");
@@ -228,7 +261,18 @@ async fn lengthy_recorded_job_whose_lock_is_lost_before_the_start_advises_a_chec
     let proxy = Proxy::before(server.port()).await;
     proxy.fail_after_request("\ndone:");
     let mut job = tokio::process::Command::new(env!("CARGO_BIN_EXE_redlock"));
-    job.args(["once", "db:seed", "--slot", "1", "--at-most-once", "--", "echo", "ran"]);
+    job.args([
+        "once",
+        "db:seed",
+        "--slot",
+        "1",
+        "--remember",
+        "forever",
+        "--at-most-once",
+        "--",
+        "echo",
+        "ran",
+    ]);
     job.env("REDLOCK_NODES", proxy.address()).env("REDLOCK_MARGIN", "10s");
     job.env("REDLOCK_MAX_TTL", TTL).env("REDLOCK_TTL", TTL).kill_on_drop(true);
     let outage = async {

@@ -14,7 +14,7 @@ const JOB: &str = "trap 'exit 0' TERM; bash -c 'set -m; sh work &'; read _";
 
 /// Just after a renewal, the watchdog still has the previous deadline.
 async fn paused_job(cluster: &Cluster, script: &str, after_renewal: bool) -> Holder {
-    let holder = Holder::start(cluster, "once job --slot 1", "sh", script).await;
+    let holder = Holder::start(cluster, "once job --slot 1 --remember forever", "sh", script).await;
     if after_renewal {
         let expiry = async || cluster.servers[0].type_in::<i64>("PEXPIRETIME redlock:once:job:1").await;
         let first = expiry().await;

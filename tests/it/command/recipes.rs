@@ -151,7 +151,7 @@ async fn recipe_of_a_cron_job_runs_again_after_a_hung_run() {
 
 /// With a named slot, because a day could end during a test.
 fn backup_line() -> String {
-    recipe("redlock once backup").replace("--every 1d", "--slot today")
+    recipe("redlock once backup").replace("--cron '0 4 * * * UTC'", "--slot today --remember forever")
 }
 
 #[tokio::test]

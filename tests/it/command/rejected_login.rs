@@ -44,7 +44,7 @@ async fn each_kind_of_rejected_login_starts_no_program() {
     server.type_in::<()>("ACL SETUSER limited on >secret ~* &* +@all -select").await;
     let address = |login: &str, database: u8| format!("redis://{login}{}/{database}", server.address());
     let wrong = [(":old@", 0), ("", 0), ("nobody:index@", 0), (":index@", 1), ("limited:secret@", 1)];
-    let calls = [NONBLOCK, "run a --wait 8s", "once a --slot 1"].map(|verb| {
+    let calls = [NONBLOCK, "run a --wait 8s", "once a --slot 1 --remember forever"].map(|verb| {
         let mut without_file = command(&address("", 0), verb);
         without_file.env("REDLOCK_PASSWORD_FILE", server.directory().join("missing"));
         let commands = wrong.map(|(login, database)| command(&address(login, database), verb));

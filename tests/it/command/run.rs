@@ -44,21 +44,33 @@ async fn exit_code_says_how_the_program_ended() {
         (&["run", "a", "--at-most", "2", "--fenced", "--", "true"], 125, "cannot be used with"),
         (&["run", "a", "--ttl", "0s", "--", "true"], 125, "ttl is 0ns, but must be"),
         (&["run", "a", "--no-such-option", "--", "true"], 125, "--no-such-option"),
-        (&["once", "job", "--slot", "", "--", "true"], 125, "slot is"),
+        (&["once", "job", "--slot", "", "--remember", "forever", "--", "true"], 125, "slot is"),
         (&["once", "", "--every", "5m", "--", "true"], 125, "a variable is not set"),
         (&["once", "job", "--every", "5m", "true"], 125, "write -- before the program"),
         (&["once", "job", "--every", "8d", "--", "true"], 125, "must be at most 7d"),
-        (&["once", "job", "--slot", "v42\r", "--", "true"], 125, "without whitespace at its ends"),
+        (
+            &["once", "job", "--slot", "v42\r", "--remember", "forever", "--", "true"],
+            125,
+            "without whitespace at its ends",
+        ),
         (&["once", "job ", "--every", "5m", "--", "true"], 125, "without whitespace at its ends"),
         (&["run", "a\n", "--", "true"], 125, "without whitespace at its ends"),
         (&["run", "a\u{2060}", "--", "true"], 125, r#""a\u{2060}" must be without the invisible"#),
-        (&["once", "job", "--slot", "\u{feff}v42", "--", "true"], 125, "without the invisible"),
+        (
+            &["once", "job", "--slot", "\u{feff}v42", "--remember", "forever", "--", "true"],
+            125,
+            "without the invisible",
+        ),
         // Locks that Rust code has created can have any name.
         (&["status", "a\n"], 0, ""),
         (&["release", "a\n"], 0, ""),
-        (&["once", "job", "--slot", "1", "--", "false"], 1, ""),
-        (&["once", "job", "--slot", "1", "--", "sh", "-c", "exit 0"], 0, ""),
-        (&["once", "job", "--slot", "1", "--", "false"], 0, "not run, because the job is done since 20"),
+        (&["once", "job", "--slot", "1", "--remember", "forever", "--", "false"], 1, ""),
+        (&["once", "job", "--slot", "1", "--remember", "forever", "--", "sh", "-c", "exit 0"], 0, ""),
+        (
+            &["once", "job", "--slot", "1", "--remember", "forever", "--", "false"],
+            0,
+            "not run, because the job is done since 20",
+        ),
         (&["once", "job", "--every", "7d", "--", "true"], 0, ""),
         (&["once", "job", "--every", "7d", "--", "false"], 0, ""),
         (
@@ -67,11 +79,20 @@ async fn exit_code_says_how_the_program_ended() {
             "not run, because the job is done since 20",
         ),
         (
-            &["once", "job", "--slot", "$(date +%F)", "--", "true"],
+            &["once", "job", "--slot", "$(date +%F)", "--remember", "forever", "--", "true"],
             125,
             "no shell or template has replaced this text",
         ),
-        (&["once", "job", "--slot", "$day", "--", "true"], 0, "no shell has replaced the text $day"),
+        (
+            &["once", "job", "--slot", "$day", "--remember", "forever", "--", "true"],
+            125,
+            "no shell or template has replaced",
+        ),
+        (
+            &["once", "job", "--slot", "v42", "--", "true"],
+            125,
+            "write --remember forever. For the id of a request",
+        ),
         (&["run", "once:report", "--", "true"], 125, "the lock of a job has the same key"),
         (&["run", "$JOB", "--", "true"], 0, "no shell has replaced the text $JOB"),
         (&["run", "a", "--ttl", "60s", "--", "true"], 0, "the ttl of 60s is reduced to the max_ttl of 20s"),
@@ -110,7 +131,10 @@ async fn program_gets_its_input_and_the_name_and_token_of_the_lock() {
 async fn variables_belong_to_the_innermost_lock() {
     const SHOW: &str = "echo $REDLOCK_NAME ${REDLOCK_TOKEN-none} ${REDLOCK_SLOT-none}";
     let cluster = servers_for_fenced_locks(1).await;
-    for outer in [&["run", "outer", "--fenced", "--"][..], &["once", "outer", "--slot", "1", "--"]] {
+    for outer in [
+        &["run", "outer", "--fenced", "--"][..],
+        &["once", "outer", "--slot", "1", "--remember", "forever", "--"],
+    ] {
         let (mut command, inner) = (redlock(&cluster), redlock(&cluster));
         command.args(outer).arg(inner.get_program()).args(inner.get_args());
         command.args(["run", "inner", "--", "sh", "-c", SHOW]);
@@ -162,7 +186,7 @@ async fn extra_lengthy_rare_renewal_of_a_service_does_not_stop_the_program() {
         ("run a", "15s"),
         ("run a --ttl 100s", "15s"),
         ("run a --ttl 10s", "15s"),
-        ("once a --slot 1", "never"),
+        ("once a --slot 1 --remember forever", "never"),
     ];
     let ends = join_all(cases.map(async |(arguments, renewal)| {
         let cluster = Cluster::start(1).await;

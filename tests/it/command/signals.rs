@@ -24,8 +24,8 @@ async fn standby_that_is_signalled_as_it_wins_leaves_no_key() {
         ("run a --at-most 1", "redlock:semaphore:a:1", Signal::TERM),
         ("run a --read", "redlock:a", Signal::TERM),
         ("run a --write", "redlock:a", Signal::TERM),
-        ("once a --slot 1 --wait", "redlock:once:a:1", Signal::USR1),
-        ("once a --slot 1 --no-overlap --wait", "redlock:once:a", Signal::TERM),
+        ("once a --slot 1 --remember forever --wait", "redlock:once:a:1", Signal::USR1),
+        ("once a --slot 1 --remember forever --no-overlap --wait", "redlock:once:a", Signal::TERM),
     ];
     let left = join_all(kinds.map(async |(arguments, key, signal)| {
         let cluster = servers_for_fenced_locks(1).await;
@@ -92,7 +92,18 @@ async fn job_that_is_signalled_behind_an_earlier_run_frees_its_slot() {
     let server = &cluster.servers[0];
     let _earlier = reserved_mutex(&cluster.redlock().await, "once:a").await.expect("free");
     let mut command = redlock(&cluster);
-    command.args(["once", "a", "--slot", "2", "--no-overlap", "--wait", "--", "true"]);
+    command.args([
+        "once",
+        "a",
+        "--slot",
+        "2",
+        "--remember",
+        "forever",
+        "--no-overlap",
+        "--wait",
+        "--",
+        "true",
+    ]);
     let command = command.spawn().expect("started");
     until("it waits", async || server.type_in("EXISTS redlock#wait:once:a").await).await;
     kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
@@ -126,10 +137,14 @@ async fn job_recorded_after_a_signal_names_its_release_command() {
     let cluster = Cluster::start(1).await;
     let seconds = || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
     for (options, signal, code) in [
-        (&["50% a:b", "--slot", "v'1", "--forward-to=program"][..], Signal::TERM, "0"),
+        (
+            &["50% a:b", "--slot", "v'1", "--remember", "forever", "--forward-to=program"][..],
+            Signal::TERM,
+            "0",
+        ),
         (&["b", "--every", "1d", "--no-overlap", "--forward-to=program"], Signal::INT, "0"),
         (&["c", "--every", "1s", "--forward-to=program"], Signal::TERM, "0"),
-        (&["d", "--slot", "1", "--at-most-once"], Signal::TERM, "1"),
+        (&["d", "--slot", "1", "--remember", "forever", "--at-most-once"], Signal::TERM, "1"),
     ] {
         let command = start_job(&cluster, options, code).await;
         if options.contains(&"1s") {
@@ -156,12 +171,14 @@ async fn job_that_is_asked_to_stop_is_not_recorded() {
         (Signal::USR1, "0", 0),
     ] {
         let slot = format!("{}-{code}", signal.as_raw());
-        let command = start_job(&cluster, &["a", "--slot", &slot], code).await;
+        let command = start_job(&cluster, &["a", "--slot", &slot, "--remember", "forever"], code).await;
         kill_process(Pid::from_child(&command), signal).expect("it runs");
         let output = output_of(command).await;
         let is_told = String::from_utf8_lossy(&output.stderr).contains("the job is not recorded as done");
         assert_eq!((output.status.code(), is_told), (Some(expected), expected != 0), "{output:?}");
-        let (_, again, _) = run(&cluster, &["once", "a", "--slot", &slot, "--", "echo", "ran"]).await;
+        let (_, again, _) =
+            run(&cluster, &["once", "a", "--slot", &slot, "--remember", "forever", "--", "echo", "ran"])
+                .await;
         assert_eq!(again == "ran\n", expected != 0, "{slot}");
     }
 }
@@ -169,7 +186,8 @@ async fn job_that_is_asked_to_stop_is_not_recorded() {
 #[tokio::test]
 async fn release_command_in_a_message_uses_the_same_settings_file() {
     let (cluster, default) = tokio::join!(Cluster::start(1), Cluster::start(1));
-    let command = start_job(&cluster, &["a", "--slot", "1", "--at-most-once"], "0").await;
+    let command =
+        start_job(&cluster, &["a", "--slot", "1", "--remember", "forever", "--at-most-once"], "0").await;
     kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
     assert!(follow_advice(&default, &output_of(command).await.stderr).await);
 }
@@ -205,7 +223,9 @@ async fn program_that_ignores_term_is_killed_after_the_grace_period() {
 async fn extra_lengthy_job_without_a_lock_says_why_it_exits_with_124() {
     let mut cluster = Cluster::start(1).await;
     cluster.servers[0].kill();
-    let command = start_job(&cluster, &["a", "--slot", "1", "--if-unreachable", "run"], "0").await;
+    let command =
+        start_job(&cluster, &["a", "--slot", "1", "--remember", "forever", "--if-unreachable", "run"], "0")
+            .await;
     kill_process(Pid::from_child(&command), Signal::TERM).expect("it runs");
     let output = output_of(command).await;
     let is_told = String::from_utf8_lossy(&output.stderr).contains("was asked to stop");

@@ -14,7 +14,7 @@ use crate::common::reserved_mutex;
 async fn finished_job_is_shown_and_runs_again_after_its_release() {
     const LOCK: &str = "once:db%3Ausers:v42";
     let cluster = Cluster::start(1).await;
-    let job = ["once", "db:users", "--slot", "v42", "--", "echo", "ran"];
+    let job = ["once", "db:users", "--slot", "v42", "--remember", "forever", "--", "echo", "ran"];
     let (_, status, _) = run(&cluster, &["status", LOCK]).await;
     assert!(status.starts_with("not done\nlock: free"), "{status}");
     assert_eq!(run(&cluster, &job).await.1, "ran\n");
@@ -38,7 +38,12 @@ async fn finished_job_is_shown_and_runs_again_after_its_release() {
     cluster.servers[0].set("redlock#done:old:1", "done").await;
     let (_, status, _) = run(&cluster, &["status", "once:old:1"]).await;
     assert!(status.starts_with("done\n"), "{status}");
-    assert!(run(&cluster, &["once", "old", "--slot", "1", "--", "echo", "ran"]).await.1.is_empty());
+    assert!(
+        run(&cluster, &["once", "old", "--slot", "1", "--remember", "forever", "--", "echo", "ran"])
+            .await
+            .1
+            .is_empty()
+    );
 }
 
 #[tokio::test]
@@ -126,7 +131,7 @@ async fn release_during(cluster: &Cluster, name: &str, change: impl Future) -> O
 #[tokio::test]
 async fn release_of_a_freed_lock_succeeds_and_deletes_the_record() {
     let cluster = Cluster::start(1).await;
-    let job = ["once", "job", "--slot", "1", "--", "echo", "ran"];
+    let job = ["once", "job", "--slot", "1", "--remember", "forever", "--", "echo", "ran"];
     assert_eq!(run(&cluster, &job).await.1, "ran\n");
     cluster.servers[0].set("redlock:once:job:1", "stuck").await;
     let output = release_during(&cluster, "once:job:1", cluster.delete("redlock:once:job:1")).await;

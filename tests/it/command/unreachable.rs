@@ -58,7 +58,8 @@ async fn extra_lengthy_outage_that_outlasts_the_holder_runs_the_program() {
 const FORBID_RECORDS: &str = "ACL SETUSER default resetkeys ~redlock:* ~redlock#wait* ~redlock#held";
 
 async fn run_job(cluster: &Cluster, options: &str) -> (i32, String) {
-    let line = format!("once a --slot 1 --ttl 8s --if-unreachable run {options} -- echo ran");
+    let line =
+        format!("once a --slot 1 --remember forever --ttl 8s --if-unreachable run {options} -- echo ran");
     let (code, output, _) = run(cluster, &line.split_whitespace().collect::<Vec<_>>()).await;
     (code, output)
 }
@@ -117,21 +118,24 @@ async fn program_runs_without_reachable_servers_only_on_request() {
     let mut cluster = Cluster::start(1).await;
     cluster.servers[0].kill();
     let program = ["--", "sh", "-c", "echo $REDLOCK_NAME $REDLOCK_SLOT"];
-    let ended = [&["run", "job", "-w", "100ms"][..], &["once", "job", "--slot", "a b"]].map(async |verb| {
-        let (fails, runs) =
-            ([verb, &program].concat(), [verb, &["--if-unreachable", "run"], &program].concat());
-        let ends = |arguments| run_for(PROMPT * 4, &cluster, arguments);
-        let ((code, output, error), ended) = join(ends(&fails), ends(&runs)).await;
-        assert!(
-            code == 125 && output.is_empty() && error.contains("cannot reach 127.0.0.1"),
-            "{output}{error}"
+    let ended =
+        [&["run", "job", "-w", "100ms"][..], &["once", "job", "--slot", "a b", "--remember", "forever"]].map(
+            async |verb| {
+                let (fails, runs) =
+                    ([verb, &program].concat(), [verb, &["--if-unreachable", "run"], &program].concat());
+                let ends = |arguments| run_for(PROMPT * 4, &cluster, arguments);
+                let ((code, output, error), ended) = join(ends(&fails), ends(&runs)).await;
+                assert!(
+                    code == 125 && output.is_empty() && error.contains("cannot reach 127.0.0.1"),
+                    "{output}{error}"
+                );
+                let (code, output, error) = ended;
+                assert!(
+                    code == 0 && output.starts_with("job") && error.contains("without a lock"),
+                    "{output}{error}"
+                );
+            },
         );
-        let (code, output, error) = ended;
-        assert!(
-            code == 0 && output.starts_with("job") && error.contains("without a lock"),
-            "{output}{error}"
-        );
-    });
     join_all(ended).await;
 }
 
@@ -141,7 +145,9 @@ async fn lengthy_program_waits_for_a_server_that_restarts() {
     let mut cluster = Cluster::start(1).await;
     cluster.servers[0].kill();
     let mut command = redlock(&cluster);
-    command.args(["once", "job", "--slot", "1", "-v", "--", "echo", "ran"]).stderr(Stdio::piped());
+    command
+        .args(["once", "job", "--slot", "1", "--remember", "forever", "-v", "--", "echo", "ran"])
+        .stderr(Stdio::piped());
     let mut command = command.stdout(Stdio::piped()).spawn().expect("started");
     let mut messages = BufReader::new(command.stderr.take().expect("a pipe"));
     let mut first = String::new();

@@ -38,7 +38,7 @@ fn first_try_after_a_thaw_gets_each_kind_of_lock() {
         for server in &cluster.servers {
             servers.block_on(server.kill_clients());
         }
-        let job = redlock.once("h").slot("1").acquire_timeout(Duration::ZERO);
+        let job = redlock.once("h").slot("1", Duration::MAX).acquire_timeout(Duration::ZERO);
         let result = function.block_on(job.run(async |_| ()));
         assert!(matches!(result, Ok(Once::Ran(()))), "{nodes} nodes: {result:?}");
     }

@@ -131,7 +131,7 @@ async fn force_release_and_forget_free_what_del_does_not() {
     let server = Server::start_for(SHORT_TTL).await;
     let (holder, operator) =
         (voting_client(builder(server.address())).await, connected(builder(server.address())).await);
-    let job = operator.once("report").slot("v1");
+    let job = operator.once("report").slot("v1", Duration::MAX);
     assert_eq!(run(&job).await.expect("free"), Once::Ran(()));
     let guard = holder.mutex("a").acquire().await.expect("free");
     server.type_in::<()>("DEL redlock:a redlock#done:report:v1").await;
@@ -216,7 +216,7 @@ async fn clients_without_protection_or_info_trust_a_ledger_and_store_no_verdict(
     for builder in
         [builder(server.address()).restart_protection(RestartProtection::Off), builder(user(&server))]
     {
-        let job = connected(builder).await.once("report").slot("v1");
+        let job = connected(builder).await.once("report").slot("v1", Duration::MAX);
         assert_eq!(run(&job).await.expect("free"), Once::Ran(()));
         server.evict("redlock#done:report:v1").await;
         assert_eq!(run(&job).await.expect("free"), Once::Skipped(Skipped::Done));
@@ -229,7 +229,8 @@ async fn clients_without_protection_or_info_trust_a_ledger_and_store_no_verdict(
 async fn evicted_record_repeats_no_job_also_after_a_restart() {
     let mut server = server_with("volatile-lru").await;
     let redlock = voting_client(builder(server.address())).await;
-    let jobs = [redlock.once("a").slot("v1"), redlock.once("b").slot("v1").remember(HOUR).at_most_once()];
+    let jobs =
+        [redlock.once("a").slot("v1", Duration::MAX), redlock.once("b").slot("v1", HOUR).at_most_once()];
     for job in &jobs {
         assert_eq!(run(job).await.expect("free"), Once::Ran(()));
     }
@@ -240,14 +241,14 @@ async fn evicted_record_repeats_no_job_also_after_a_restart() {
     for job in &jobs {
         assert_eq!(run(job).await.expect("free"), Once::Skipped(Skipped::Done));
     }
-    assert_eq!(run(&redlock.once("a").slot("v2")).await.expect("free"), Once::Ran(()));
+    assert_eq!(run(&redlock.once("a").slot("v2", Duration::MAX)).await.expect("free"), Once::Ran(()));
 }
 
 #[tokio::test]
 async fn skip_gives_the_record_of_an_older_client_a_shadow_and_inspect_does_not() {
     let server = server_with("volatile-lru").await;
     let redlock = voting_client(builder(server.address())).await;
-    let job = redlock.once("report").slot("v1").remember(HOUR);
+    let job = redlock.once("report").slot("v1", HOUR);
     server.type_in::<()>("SET redlock#done:report:v1 done EX 3600").await;
     assert!(job.inspect().await.expect("the server runs").is_done());
     assert_eq!(shadows(&server, NAMESPACE).await, 0);
@@ -262,12 +263,12 @@ async fn skip_gives_the_record_of_an_older_client_a_shadow_and_inspect_does_not(
 async fn lengthy_evicted_ledger_refuses_jobs_until_bootstrap() {
     let mut server = server_with("allkeys-lru").await;
     let redlock = voting_client(builder(server.address())).await;
-    let job = redlock.once("report").slot("v1").remember(HOUR);
+    let job = redlock.once("report").slot("v1", HOUR);
     assert_eq!(run(&job).await.expect("free"), Once::Ran(()));
     evict_ledgers(&server).await;
 
     let observer = connected(builder(server.address()).read_only()).await;
-    let status = observer.once("report").slot("v1").inspect().await.expect("the server runs");
+    let status = observer.once("report").slot("v1", HOUR).inspect().await.expect("the server runs");
     assert!(status.unknown_until().is_some() && status.to_string().starts_with("unknown"), "{status}");
     let left = assert_unknown(&job).await.duration_since(SystemTime::now()).expect("a later time");
     assert!(left > HOUR - PROMPT && left < HOUR, "{left:?}");
@@ -292,8 +293,7 @@ async fn missing_record_counts_if_the_ledger_is_older_than_it_could_be() {
     // The present period has the number 1, and began an hour ago.
     let start = SystemTime::now() - HOUR;
     let period = start.duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
-    let (periodic, named) =
-        (redlock.once("a").every(period), redlock.once("b").slot("v1").remember(2 * HOUR));
+    let (periodic, named) = (redlock.once("a").every(period), redlock.once("b").slot("v1", 2 * HOUR));
 
     store_unclean(&server, HOUR + secs(30)).await;
     let until = assert_unknown(&periodic).await;
@@ -304,6 +304,18 @@ async fn missing_record_counts_if_the_ledger_is_older_than_it_could_be() {
     assert_unknown(&named).await;
     store_unclean(&server, 2 * HOUR + secs(1)).await;
     assert_eq!(run(&named).await.expect("the ledger is older"), Once::Ran(()));
+
+    let version = redlock.once("c").slot("v1", Duration::MAX);
+    let (error, status) = (run(&version).await.expect_err("no ledger is older"), version.inspect().await);
+    assert!(
+        matches!(error, RunError::Acquire(AcquireError::RunUnknown { unknown_until: None, .. })),
+        "{error}"
+    );
+    assert!(
+        error.to_string().contains("only bootstrap ends this") && !error.to_string().contains("UTC"),
+        "{error}"
+    );
+    assert!(status.is_ok_and(|status| status.is_unknown() && status.unknown_until().is_none()));
 
     store_unclean(&server, HOUR).await;
     assert_eq!(run(&named).await.expect("one record is enough"), Once::Skipped(Skipped::Done));
@@ -318,7 +330,7 @@ async fn evicted_ledger_is_no_release_by_the_dead_holder_of_a_job() {
     server.type_in::<()>("CONFIG SET maxmemory-policy allkeys-lru").await;
     server.age("tenant", SHORT_TTL).await;
     server.type_in::<()>("SET tenant:once:report:1 dead PX 60000").await;
-    let job = redlock.namespace("tenant").once("report").slot("1");
+    let job = redlock.namespace("tenant").once("report").slot("1", HOUR);
     let before = server.calls("pttl").await;
     let evict = async {
         until("the job polls the lock", async || server.calls("pttl").await > before + 12).await;
@@ -335,7 +347,7 @@ async fn record_survives_a_restart_although_the_user_default_has_no_permissions(
     let mut server = Server::start_with(&settings).await;
     server.type_in::<()>("ACL SETUSER narrow on >secret ~* &* +@all").await;
     let redlock = connected(builder(user(&server))).await;
-    assert_eq!(run(&redlock.once("report").slot("v1")).await.expect("free"), Once::Ran(()));
+    assert_eq!(run(&redlock.once("report").slot("v1", Duration::MAX)).await.expect("free"), Once::Ran(()));
     server.restart_with_its_data(&[]).await;
     assert!(server.value("redlock#done:report:v1").await.is_some());
 }
@@ -417,7 +429,7 @@ async fn plain_locks_and_jobs_outlast_an_eviction_without_time() {
     server.type_in::<()>("ACL SETUSER narrow on >secret ~* &* +@all -time").await;
     let (holder, rival) = (connected(builder(user(&server))).await, connected(builder(user(&server))).await);
     let guard = holder.mutex("a").try_acquire().await.expect("the witness is old");
-    let job = rival.once("report").slot("v1");
+    let job = rival.once("report").slot("v1", HOUR);
     assert_eq!(run(&job).await.expect("free"), Once::Ran(()));
     evict_all(&server).await;
     assert!(rival.mutex("a").try_acquire().await.expect_err("it has a shadow").is_held());
@@ -442,5 +454,5 @@ async fn advice_of_a_health_check_keeps_an_evicted_job_refused() {
     promptly(redlock.mutex("check").run(async |_| ())).await.expect("free");
     assert!(!advises().await);
     server.type_in::<()>("CONFIG SET maxmemory-policy volatile-lru").await;
-    assert_unknown(&redlock.once("report").slot("v1")).await;
+    assert_unknown(&redlock.once("report").slot("v1", HOUR)).await;
 }

@@ -1,5 +1,7 @@
 //! Tries on connections that a NAT or a sidecar has forgotten: they stay open, but carry nothing.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use harness::proxy::{Direction, Proxy};
 use harness::{Cluster, UnlessHeld, over, promptly, until};
@@ -50,7 +52,9 @@ async fn job_on_forgotten_connections_runs() {
         let cluster = Cluster::start(nodes).await;
         let (redlock, proxies) = client_behind_proxies(&cluster).await;
         forget(&proxies);
-        let result = promptly(redlock.once("a").slot("1").acquire_timeout(ms(0)).run(async |_| ())).await;
+        let result =
+            promptly(redlock.once("a").slot("1", Duration::MAX).acquire_timeout(ms(0)).run(async |_| ()))
+                .await;
         assert!(matches!(result, Ok(Once::Ran(()))), "{nodes} nodes: {result:?}");
     }
 }

@@ -301,7 +301,7 @@ async fn job_with_a_missing_script_starts_only_after_it_is_loaded() {
     let cluster = without_eval(NODES).await;
     let redlock = cluster.redlock().await;
     for (slot, missing) in SCRIPTS_OF_A_JOB.into_iter().enumerate() {
-        let job = || redlock.once("bill").slot(slot.to_string());
+        let job = || redlock.once("bill").slot(slot.to_string(), Duration::MAX);
         join_all(cluster.servers.iter().map(|server| load_all_except(server, missing))).await;
         for server in &cluster.servers[..2] {
             for job in [job(), job().wait(), job().at_most_once(), job().no_overlap()] {
@@ -322,7 +322,7 @@ async fn job_whose_script_is_lost_while_it_waits_does_not_start() {
     let server = &cluster.servers[0];
     let loader = harness::over(cluster.addresses()).connect().await.expect("a running server");
     let earlier_run = promptly(reserved_mutex(&loader, "once:bill").acquire()).await.expect("free");
-    let job = cluster.redlock().await.once("bill").slot("v1").no_overlap().wait();
+    let job = cluster.redlock().await.once("bill").slot("v1", Duration::MAX).no_overlap().wait();
     tokio::join!(assert_refused(job), async {
         until("a waiting job", async || server.keys().await.iter().any(|key| key.contains("#wait:"))).await;
         load_all_except(server, SCRIPTS_OF_A_JOB[0]).await;
@@ -335,7 +335,7 @@ async fn job_whose_script_is_lost_while_it_waits_does_not_start() {
 #[tokio::test]
 async fn job_whose_user_has_lost_eval_does_not_start() {
     let cluster = Cluster::start(1).await;
-    let job = cluster.redlock().await.once("bill").slot("v1");
+    let job = cluster.redlock().await.once("bill").slot("v1", Duration::MAX);
     cluster.servers[0].type_in::<()>("ACL SETUSER locks -eval -script").await;
     // Without the release, the last call finds the key of the one before it.
     for missing in SCRIPTS_OF_A_JOB[..2].iter().flat_map(|script| [script; 2]) {
@@ -348,7 +348,7 @@ async fn job_whose_user_has_lost_eval_does_not_start() {
 #[tokio::test]
 async fn job_sends_missing_scripts_if_the_user_may() {
     let cluster = Cluster::start(1).await;
-    let job = cluster.redlock().await.once("bill").slot("v1");
+    let job = cluster.redlock().await.once("bill").slot("v1", Duration::MAX);
     cluster.servers[0].type_in::<()>("SCRIPT FLUSH").await;
     assert_eq!(promptly(job.run(async |_lock| ())).await.expect("EVAL is allowed"), Once::Ran(()));
 }

@@ -49,7 +49,7 @@ impl Kind {
                     sleep(length).await;
                     Err::<(), _>("failed")
                 };
-                matches!(client.once("job").slot("1").wait().run(work).await, Ok(Once::Ran(_)))
+                matches!(client.once("job").slot("1", Duration::MAX).wait().run(work).await, Ok(Once::Ran(_)))
             }
             Kind::Election => client.election("election").run(|_| sleep(length)).await.is_ok(),
         }

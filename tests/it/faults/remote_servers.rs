@@ -63,7 +63,7 @@ async fn assert_one_holder(former_nodes: &str, nodes: &str, fault: impl Future<O
     let guards =
         join_all(rivals(&former).map(async |(held, _)| promptly(held.acquire()).await.expect("free"))).await;
     let (started, job) = oneshot::channel();
-    tokio::spawn(former.once("report").slot("1").run(async |lock| {
+    tokio::spawn(former.once("report").slot("1", Duration::MAX).run(async |lock| {
         let _ = started.send(lock);
         std::future::pending::<()>().await;
     }));
@@ -85,7 +85,10 @@ async fn assert_one_holder(former_nodes: &str, nodes: &str, fault: impl Future<O
     };
     let rerun = async {
         let report = async |_| assert!(job.remaining().is_zero(), "the job runs twice at the same time");
-        assert_eq!(next.once("report").slot("1").run(report).await.expect("a quorum"), Once::Ran(()));
+        assert_eq!(
+            next.once("report").slot("1", Duration::MAX).run(report).await.expect("a quorum"),
+            Once::Ran(())
+        );
     };
     soon(PROMPT * 2, join(join_all(locks), join(election, rerun))).await;
 }

@@ -107,7 +107,8 @@ async fn silent_minority_delays_a_call_only_for_the_node_timeout() {
 async fn job_on_a_silent_server_keeps_its_timeout() {
     let nodes = memory_nodes(1);
     nodes.stall(0);
-    let (job, start) = (nodes.redlock().once("a").slot("1").acquire_timeout(ms(500)), Instant::now());
+    let (job, start) =
+        (nodes.redlock().once("a").slot("1", Duration::MAX).acquire_timeout(ms(500)), Instant::now());
     let error = job.run(async |_| ()).await.expect_err("no quorum");
     assert!(matches!(error, RunError::Acquire(AcquireError::NoQuorum(_))), "{error}");
     assert!(start.elapsed() <= ms(700), "after {:?}", start.elapsed());

@@ -395,7 +395,8 @@ async fn flush_is_no_release_by_the_dead_holder_of_a_job() {
             let script = format!("redis.call('FLUSHALL') {then}");
             server.ask::<()>(redis::cmd("EVAL").arg(script).arg(1).arg(LOCK)).await;
         };
-        let (outcome, ()) = promptly(join(redlock.once("report").slot("1").run(async |_| ()), flush)).await;
+        let (outcome, ()) =
+            promptly(join(redlock.once("report").slot("1", Duration::MAX).run(async |_| ()), flush)).await;
         assert!(matches!(outcome, Ok(Once::Ran(()))), "{then}: {outcome:?}");
     };
     // A rival's attempt writes its key even while the server cannot vote.

@@ -45,7 +45,7 @@ async fn new_mark_takes_four_round_trips_and_a_known_one_three() {
     for (expected, round_trips) in [(Once::Ran(()), 4), (Once::Skipped(Skipped::Done), 3)] {
         let mut fewest = usize::MAX;
         for id in 0..10 {
-            let mark = redlock.once("seen").slot(id.to_string()).remember(HOUR).at_most_once();
+            let mark = redlock.once("seen").slot(id.to_string(), HOUR).at_most_once();
             count.store(0, Ordering::Relaxed);
             assert_eq!(promptly(mark.run(async |_| ())).await.expect("a running server"), expected);
             fewest = fewest.min(count.load(Ordering::Relaxed));

@@ -13,7 +13,7 @@ use crate::common::{MINUTE, ms, secs};
 const TTL: Duration = secs(10);
 
 fn job(redlock: &Redlock) -> OnceJob {
-    redlock.once("report").slot("1").no_overlap()
+    redlock.once("report").slot("1", Duration::MAX).no_overlap()
 }
 
 /// Guarantee: No skip for a dead holder
@@ -165,7 +165,7 @@ async fn loss_of_data_during_the_look_shows_no_live_holder() {
 async fn run_that_its_limit_stops_is_taken_over_only_with_wait() {
     for (waits, expected) in [(false, Once::Skipped(Skipped::Running)), (true, Once::Ran(()))] {
         let nodes = memory_nodes(3);
-        let job = || nodes.redlock().once("report").slot("1").hold_at_most(secs(2));
+        let job = || nodes.redlock().once("report").slot("1", Duration::MAX).hold_at_most(secs(2));
         let stopped = job().run(|_| sleep(MINUTE)).await;
         assert!(matches!(stopped, Err(RunError::Lost(_))), "{stopped:?}");
         sleep(ms(200)).await;

@@ -1,5 +1,7 @@
 //! A skipped call restores a record that a node has lost, but not one that is forgotten.
 
+use std::time::Duration;
+
 use harness::memory_nodes;
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{Once, OnceJob, Redlock};
@@ -8,8 +10,7 @@ use tokio::time::sleep;
 use crate::common::{HOUR, MINUTE, ms};
 
 fn job(redlock: &Redlock, remembers: bool) -> OnceJob {
-    let job = redlock.once("reindex").slot("shop");
-    if remembers { job.remember(HOUR) } else { job }
+    redlock.once("reindex").slot("shop", if remembers { HOUR } else { Duration::MAX })
 }
 
 async fn runs(job: OnceJob) -> bool {
@@ -75,7 +76,7 @@ async fn record_forgotten_during_the_run_stays_deleted() {
 #[tokio::test(start_paused = true)]
 async fn call_without_the_lock_extends_a_record_but_restores_none() {
     let nodes = memory_nodes(3);
-    let job = nodes.redlock().once("migrate").slot("v42");
+    let job = nodes.redlock().once("migrate").slot("v42", Duration::MAX);
     assert!(runs(job.clone()).await);
     nodes.restart_empty(0);
     // The record lives for seven days after the last call.

@@ -1,4 +1,4 @@
-//! Runs and waits that outlast the record of their slot, which lives for ten minutes here.
+//! Runs and waits that outlast their period, or the record of their slot, which lives for ten minutes here.
 
 use std::future::pending;
 use std::pin::pin;
@@ -7,9 +7,9 @@ use futures::future::join_all;
 use harness::memory_nodes;
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, Once, OnceJob, Redlock, RunError, Skipped};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{HOUR, MINUTE, secs};
+use crate::common::{HOUR, MINUTE, ms, secs};
 
 const DONE: Once<()> = Once::Skipped(Skipped::Done);
 
@@ -33,10 +33,10 @@ async fn waiters_behind_a_long_run_skip_the_slot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_run_without_waiters_extends_only_a_default_record() {
+async fn long_run_without_waiters_extends_only_the_record_of_a_period() {
     let nodes = memory_nodes(1);
     let redlock = nodes.redlock();
-    for (job, records) in [(redlock.once("a").slot("1").remember(10 * MINUTE), 0), (payout(&redlock), 1)] {
+    for (job, records) in [(redlock.once("a").slot("1", 10 * MINUTE), 0), (payout(&redlock), 1)] {
         let ran = job.at_most_once().run(|_| sleep(11 * MINUTE)).await;
         assert_eq!(ran.expect("a quorum"), Once::Ran(()));
         assert_eq!(nodes.keys(0).len(), records);
@@ -109,4 +109,93 @@ async fn waiter_that_sleeps_until_the_record_is_gone_fails() {
     let waited = waiter.await;
     assert!(is_unknown(&waited), "{waited:?}");
     assert!(format!("{waited:?}").contains("no reply from a quorum for 721s"), "{waited:?}");
+}
+
+/// The simulated clock starts 22 s before a full minute, so the third time after that slot's is 202 s away.
+const TO_THIRD_TIME: u64 = 202;
+
+fn import(nodes: &MemoryNodes, holder: &str) -> OnceJob {
+    let redlock = nodes.builder().holder(holder).connect_lazy().expect("valid");
+    redlock.once("import").every(MINUTE).no_overlap().wait()
+}
+
+/// Returns the error of a call, and after how many seconds it came.
+async fn failure(job: OnceJob) -> (AcquireError, u64) {
+    let begin = Instant::now();
+    let result = timeout(HOUR, job.run(async |_| ())).await.expect("it gives up");
+    let Err(RunError::Acquire(error)) = result else { panic!("{result:?}") };
+    (error, begin.elapsed().as_secs())
+}
+
+/// Guarantee: Limited wait
+#[tokio::test(start_paused = true)]
+async fn waiters_behind_an_earlier_run_all_give_up_at_the_third_time() {
+    let nodes = memory_nodes(3);
+    tokio::spawn(import(&nodes, "hung").run(|_| pending::<()>()));
+    sleep(MINUTE).await;
+    let local = import(&nodes, "c");
+    let jobs = [import(&nodes, "a"), import(&nodes, "b"), local.clone(), local];
+    for (error, after) in join_all(jobs.map(failure)).await {
+        assert!(matches!(&error, AcquireError::Held(held) if held.holder() == Some("hung")), "{error}");
+        assert!((TO_THIRD_TIME - 1..TO_THIRD_TIME + 5).contains(&after), "{after}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_in_the_process_of_a_hung_run_gives_up() {
+    let job = import(&memory_nodes(1), "a");
+    tokio::spawn(job.clone().run(|_| pending::<()>()));
+    sleep(MINUTE).await;
+    let (error, after) = failure(job).await;
+    assert!(error.is_held() && after <= TO_THIRD_TIME, "{after}: {error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_ends_the_wait_at_the_third_time_unless_the_job_has_a_timeout_or_a_name() {
+    let nodes = memory_nodes(1);
+    nodes.stop(0);
+    let job = || nodes.redlock().once("import").wait();
+    let named = timeout(HOUR, job().slot("v1", HOUR).run(async |_| ()));
+    let jobs = [job().every(MINUTE), job().every(secs(2)), job().every(MINUTE).acquire_timeout(10 * MINUTE)];
+    let (failures, named) = tokio::join!(join_all(jobs.map(failure)), named);
+    for ((error, after), expected) in failures.into_iter().zip([TO_THIRD_TIME, 30, 600]) {
+        assert!(
+            matches!(error, AcquireError::NoQuorum(_)) && after.abs_diff(expected) <= 1,
+            "{after}: {error}"
+        );
+    }
+    assert!(named.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_during_a_run_of_the_same_slot_ends_the_wait() {
+    let nodes = memory_nodes(1);
+    tokio::spawn(import(&nodes, "a").run(|_| pending::<()>()));
+    let outage = async {
+        sleep(10 * MINUTE).await;
+        nodes.stop(0);
+    };
+    sleep(ms(100)).await;
+    let ((error, after), ()) = tokio::join!(failure(import(&nodes, "b")), outage);
+    assert!(matches!(error, AcquireError::NoQuorum(_)) && (629..640).contains(&after), "{after}: {error}");
+}
+
+/// The locks of the dead run expire one after the other, long after the third time.
+#[tokio::test(start_paused = true)]
+async fn waiter_outwaits_a_run_of_its_own_slot_and_a_short_outage_and_takes_over() {
+    let nodes = memory_nodes(3);
+    let (dying, waiter) = (nodes.redlock(), nodes.redlock());
+    let job = |redlock: &Redlock| redlock.once("import").every(MINUTE).no_overlap().wait();
+    tokio::spawn(job(&dying).run(|_| pending::<()>()));
+    sleep(ms(100)).await;
+    let faults = async {
+        sleep(10 * MINUTE).await;
+        nodes.partition(&waiter, 0..3, Partition::CommandsLost);
+        sleep(secs(15)).await;
+        nodes.heal();
+        sleep(10 * MINUTE).await;
+        nodes.partition(&dying, 0..3, Partition::CommandsLost);
+    };
+    let (waited, ()) = tokio::join!(job(&waiter).run(async |_| ()), faults);
+    assert_eq!(waited.expect("it takes over"), Once::Ran(()));
 }

@@ -71,7 +71,7 @@ async fn job_without_overlap_waits_for_the_other_slot_on_request() {
         let _running = Running::begin(&running);
         sleep(secs(60)).await;
     };
-    let job = |redlock: &Redlock, slot: &str| redlock.once("migrate").slot(slot).no_overlap();
+    let job = |redlock: &Redlock, slot: &str| redlock.once("migrate").slot(slot, Duration::MAX).no_overlap();
     assert_eq!(job(&first, "v41").run(work).await.expect("a majority"), Once::Ran(()));
     let (older, newer, done) = tokio::join!(
         job(&first, "v42").run(work),
@@ -93,7 +93,7 @@ async fn job_without_overlap_waits_for_the_other_slot_on_request() {
 #[tokio::test(start_paused = true)]
 async fn job_without_overlap_stops_if_the_shared_lock_is_lost() {
     let nodes = memory_nodes(3);
-    let job = nodes.redlock().once("import").slot("1").no_overlap();
+    let job = nodes.redlock().once("import").slot("1", Duration::MAX).no_overlap();
     let ended = job.run(async |_lock| {
         nodes.lose("once:import");
         sleep(secs(60)).await;
@@ -106,7 +106,7 @@ async fn finished_job_is_shown_and_can_be_forgotten() {
     let nodes = memory_nodes(3);
     let (redlock, other) =
         (nodes.builder().holder("host-1").connect().await.expect("valid"), nodes.redlock());
-    let job = |redlock: &Redlock| redlock.once("migrate").slot("v42");
+    let job = |redlock: &Redlock| redlock.once("migrate").slot("v42", Duration::MAX);
     let before = job(&other).inspect().await.expect("a majority");
     assert!(!before.is_done() && before.done_since().is_none() && before.to_string() == "not done");
     let ran = job(&redlock).run(async |_lock| {
@@ -136,7 +136,7 @@ async fn finished_job_is_shown_and_can_be_forgotten() {
 async fn other_machine_waits_and_runs_the_job_if_the_first_one_fails() {
     let nodes = memory_nodes(3);
     let (first, second, third) = (nodes.redlock(), nodes.redlock(), nodes.redlock());
-    let job = |redlock: &Redlock| redlock.once("migrate").slot("v42");
+    let job = |redlock: &Redlock| redlock.once("migrate").slot("v42", Duration::MAX);
     let fails = async |_lock: LockHandle| {
         sleep(secs(60)).await;
         Err::<(), _>("no disk space")
@@ -162,7 +162,10 @@ async fn other_machine_waits_and_runs_the_job_if_the_first_one_fails() {
     assert_eq!(skipped.expect("a majority"), Once::Skipped(Skipped::Running));
     assert!(start.elapsed() < secs(122), "the second machine waited for {:?}", start.elapsed());
     assert_eq!(job(&third).wait().run(works).await.expect("a majority"), Once::Skipped(Skipped::Done));
-    assert_eq!(third.once("migrate").slot("v43").run(works).await.expect("a majority"), Once::Ran(Ok(())));
+    assert_eq!(
+        third.once("migrate").slot("v43", Duration::MAX).run(works).await.expect("a majority"),
+        Once::Ran(Ok(()))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -170,7 +173,7 @@ async fn job_that_lost_its_lock_is_stopped_and_not_recorded() {
     let nodes = memory_nodes(3);
     let redlock = nodes.redlock();
     let ended = Cell::new(false);
-    let stopped = redlock.once("report").slot("v1").run(async |_lock| {
+    let stopped = redlock.once("report").slot("v1", Duration::MAX).run(async |_lock| {
         (0..3).for_each(|node| nodes.restart_empty(node));
         sleep(secs(60)).await;
         ended.set(true);
@@ -178,7 +181,13 @@ async fn job_that_lost_its_lock_is_stopped_and_not_recorded() {
     assert!(matches!(stopped.await, Err(RunError::Lost(_))));
     assert!(!ended.get());
     assert_eq!(
-        redlock.once("report").slot("v1").wait().run(async |_lock| ()).await.expect("a majority"),
+        redlock
+            .once("report")
+            .slot("v1", Duration::MAX)
+            .wait()
+            .run(async |_lock| ())
+            .await
+            .expect("a majority"),
         Once::Ran(())
     );
 }
@@ -188,7 +197,7 @@ async fn job_that_lost_its_lock_is_stopped_and_not_recorded() {
 async fn result_of_a_job_that_outlives_its_lock_is_kept() {
     const TTL: Duration = ms(100);
     let redlock = memory_nodes(3).builder().ttl(TTL).max_ttl(TTL).connect().await.expect("valid settings");
-    let payment = redlock.once("pay").slot("v1").run(async |_lock| {
+    let payment = redlock.once("pay").slot("v1", Duration::MAX).run(async |_lock| {
         std::thread::sleep(TTL * 2);
         Ok::<_, ()>(42)
     });
@@ -201,16 +210,16 @@ async fn job_that_may_run_at_most_once_is_recorded_first() {
     let (first, second) = (nodes.redlock(), nodes.redlock());
     let fails = async |_lock: LockHandle| Err::<(), _>("half done");
     assert_eq!(
-        first.once("pay").slot("v1").at_most_once().run(fails).await.expect("a majority"),
+        first.once("pay").slot("v1", Duration::MAX).at_most_once().run(fails).await.expect("a majority"),
         Once::Ran(Err("half done"))
     );
     assert_eq!(
-        second.once("pay").slot("v1").run(fails).await.expect("a majority"),
+        second.once("pay").slot("v1", Duration::MAX).run(fails).await.expect("a majority"),
         Once::Skipped(Skipped::Done)
     );
     // Without a majority, the job does not start.
     (0..2).for_each(|node| nodes.stop(node));
-    let refused = first.once("other").slot("v1").at_most_once().run(fails).await;
+    let refused = first.once("other").slot("v1", Duration::MAX).at_most_once().run(fails).await;
     assert!(matches!(refused, Err(RunError::Acquire(AcquireError::NoQuorum(_)))), "{refused:?}");
 }
 
@@ -224,7 +233,8 @@ async fn job_runs_after_a_short_failure_of_the_server() {
         sleep(secs(1)).await;
         nodes.start(0);
     };
-    let (run, ()) = tokio::join!(redlock.once("report").slot("v1").run(async |_lock| ()), restart);
+    let (run, ()) =
+        tokio::join!(redlock.once("report").slot("v1", Duration::MAX).run(async |_lock| ()), restart);
     assert_eq!(run.expect("the server answers again"), Once::Ran(()));
 }
 
@@ -234,7 +244,7 @@ async fn success_without_a_majority_is_reported_as_not_recorded() {
     let result = nodes
         .redlock()
         .once("report")
-        .slot("v1")
+        .slot("v1", Duration::MAX)
         .run(async |_lock| (0..2).for_each(|node| nodes.stop(node)))
         .await;
     assert_eq!(result.expect("the lock is still valid"), Once::NotRecorded(()));
@@ -248,14 +258,14 @@ async fn last_answer_with_a_record_skips_the_job() {
     let (first, second) = (nodes.redlock(), nodes.redlock());
     nodes.stop(0);
     assert_eq!(
-        first.once("report").slot("v1").run(async |_lock| ()).await.expect("a majority"),
+        first.once("report").slot("v1", Duration::MAX).run(async |_lock| ()).await.expect("a majority"),
         Once::Ran(())
     );
     nodes.start(0);
     nodes.restart_empty(1);
     sleep(secs(11)).await; // node 1 can vote again
     nodes.delay(2, ms(100));
-    let skipped = second.once("report").slot("v1").run(async |_lock| ()).await;
+    let skipped = second.once("report").slot("v1", Duration::MAX).run(async |_lock| ()).await;
     assert_eq!(skipped.expect("a majority"), Once::Skipped(Skipped::Done));
 }
 
@@ -266,14 +276,19 @@ async fn invalid_slot_is_refused() {
     assert_eq!(error.expect_err("invalid").to_string(), "every is 1ms, but must be at least 1s");
     for (job, expected) in [
         (job.clone(), "every is not set, but must be set for a job without a slot: call"),
-        (job.clone().slot(""), "slot is \"\", but must be at least 1 byte"),
-        (job.clone().every(FIVE_MINUTES).slot("a"), "every is set together with `slot`"),
-        (job.clone().slot("a").every(FIVE_MINUTES).every(FIVE_MINUTES), "every is set together with `slot`"),
+        (job.clone().slot("", Duration::MAX), "slot is \"\", but must be at least 1 byte"),
+        (job.clone().every(FIVE_MINUTES).slot("a", Duration::MAX), "every is set together with `slot`"),
+        (
+            job.clone().slot("a", Duration::MAX).every(FIVE_MINUTES).every(FIVE_MINUTES),
+            "every is set together with `slot`",
+        ),
     ] {
         let error = job.run(async |_lock| ()).await.expect_err("invalid");
         assert!(error.to_string().starts_with(expected), "{error}");
     }
-    for job in [job.clone().slot("").slot("a"), job.every(ms(1)).every(FIVE_MINUTES)] {
+    for job in
+        [job.clone().slot("", Duration::MAX).slot("a", Duration::MAX), job.every(ms(1)).every(FIVE_MINUTES)]
+    {
         assert_eq!(job.run(async |_lock| ()).await.expect("the later value counts"), Once::Ran(()));
     }
 }
@@ -282,7 +297,7 @@ async fn invalid_slot_is_refused() {
 async fn jobs_with_colons_in_their_names_have_their_own_slots() {
     let redlock = memory_nodes(1).redlock();
     for (name, slot) in [("db:users", "v1"), ("db", "users:v1"), ("db%3Ausers", "v1")] {
-        let done = redlock.once(name).slot(slot).run(async |_lock| ()).await;
+        let done = redlock.once(name).slot(slot, Duration::MAX).run(async |_lock| ()).await;
         assert_eq!(done.expect("a majority"), Once::Ran(()), "{name} {slot}");
     }
 }
@@ -308,7 +323,7 @@ fn heavy_slot_is_never_done_twice_under_random_faults() {
                     loop {
                         sleep(ms(random.random_range(0..500))).await;
                         let (takes, is_success) = (random.random_range(0..1_000), random.random_bool(0.7));
-                        let job = redlock.once("job").slot("v1").run(async |_lock| {
+                        let job = redlock.once("job").slot("v1", Duration::MAX).run(async |_lock| {
                             assert!(successes.borrow().is_empty(), "started again after {successes:?}");
                             let running = Running::begin(running);
                             sleep(ms(takes)).await;
@@ -358,7 +373,7 @@ impl Drop for Running<'_> {
 async fn job_runs_although_the_server_has_just_started() {
     let server = Server::start().await;
     let redlock = Redlock::builder().nodes(server.address()).connect_lazy().expect("valid settings");
-    let run = promptly(redlock.once("report").slot("v1").run(async |_lock| ())).await;
+    let run = promptly(redlock.once("report").slot("v1", Duration::MAX).run(async |_lock| ())).await;
     assert_eq!(run.expect("the server can vote soon"), Once::Ran(()));
 }
 
@@ -373,12 +388,14 @@ async fn one_of_twenty_clients_runs_each_slot_on_real_servers() {
             cluster.servers[0].restart_empty().await;
         }
         let slot = round.to_string();
-        let runs = clients.iter().map(|client| client.once("race").slot(&*slot).run(async |_lock| ()));
+        let runs = clients
+            .iter()
+            .map(|client| client.once("race").slot(&*slot, Duration::MAX).run(async |_lock| ()));
         let runs = promptly(join_all(runs)).await;
         let ran = runs.iter().filter(|run| matches!(run, Ok(Once::Ran(())))).count();
         assert_eq!(ran, 1, "round {round}: {runs:?}");
         // The slots of earlier rounds stay done, although a node has lost its data.
-        let again = clients[round % 20].once("race").slot("0").run(async |_lock| ()).await;
+        let again = clients[round % 20].once("race").slot("0", Duration::MAX).run(async |_lock| ()).await;
         assert_eq!(again.expect("a majority"), Once::Skipped(Skipped::Done));
     }
 }
@@ -386,7 +403,7 @@ async fn one_of_twenty_clients_runs_each_slot_on_real_servers() {
 #[tokio::test(start_paused = true)]
 async fn waiter_behind_an_earlier_slot_runs_after_an_outage() {
     let nodes = memory_nodes(1);
-    let job = |slot| nodes.redlock().once("import").slot(slot).no_overlap().wait();
+    let job = |slot| nodes.redlock().once("import").slot(slot, Duration::MAX).no_overlap().wait();
     tokio::spawn(job("1").run(|_| sleep(FIVE_MINUTES)));
     sleep(secs(1)).await;
     let waiter = tokio::spawn(job("2").run(|_| async {}));
@@ -409,7 +426,7 @@ async fn period_that_no_server_can_record_is_refused() {
 /// The compiler easily fails to prove `Send` for futures with such types.
 #[tokio::test]
 async fn job_with_references_and_a_boxed_error_can_be_spawned() {
-    let job = memory_nodes(1).redlock().once("a").slot("1");
+    let job = memory_nodes(1).redlock().once("a").slot("1", Duration::MAX);
     let task = tokio::spawn(async move {
         let text = String::from("sent");
         let ran = job.run(async |_| Ok::<&str, Box<dyn std::error::Error + Send + Sync>>(&text)).await;
@@ -422,7 +439,7 @@ async fn job_with_references_and_a_boxed_error_can_be_spawned() {
 async fn job_with_a_timeout_of_zero_waits_for_a_distant_node() {
     let nodes = memory_nodes(1);
     nodes.delay(0, Duration::from_millis(300));
-    let job = nodes.redlock().once("a").slot("1").acquire_timeout(Duration::ZERO);
+    let job = nodes.redlock().once("a").slot("1", Duration::MAX).acquire_timeout(Duration::ZERO);
     let outcome = job.run(async |_| ()).await;
     assert!(matches!(outcome, Ok(Once::Ran(()))), "{outcome:?}");
 }
@@ -433,7 +450,7 @@ async fn finished_job_is_recorded_and_released_without_a_poll() {
     for is_dropped in [false, true] {
         let nodes = MemoryNodes::like_production(3, 1);
         (0..3).for_each(|node| nodes.delay(node, ms(20)));
-        let job = |slot| nodes.redlock().once("import").slot(slot).no_overlap();
+        let job = |slot| nodes.redlock().once("import").slot(slot, Duration::MAX).no_overlap();
         let (end, has_ended) = tokio::sync::oneshot::channel();
         let mut first = Box::pin(job("1").run(async |_| _ = end.send(())));
         tokio::select! {
@@ -456,7 +473,7 @@ async fn finished_job_is_recorded_and_released_without_a_poll() {
 #[tokio::test(start_paused = true)]
 async fn job_that_is_unpolled_since_its_first_record_keeps_its_locks_until_its_limit() {
     let nodes = memory_nodes(1);
-    let job = |slot| nodes.redlock().once("import").slot(slot).no_overlap().at_most_once();
+    let job = |slot| nodes.redlock().once("import").slot(slot, Duration::MAX).no_overlap().at_most_once();
     nodes.delay(0, ms(20));
     let mut first = Box::pin(job("1").hold_at_most(MINUTE).run(async |_| Err::<(), _>("not reached")));
     while !nodes.keys(0).iter().any(|key| key.contains("#done:")) {

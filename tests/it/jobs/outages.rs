@@ -1,6 +1,7 @@
 //! The nodes fail between the steps of a job.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use harness::proxy::{Direction, Proxy};
 use harness::{Cluster, memory_nodes, promptly, until};
@@ -21,7 +22,7 @@ async fn job_after_a_long_hang_is_not_skipped_for_its_own_key() {
     let server = &cluster.servers[0];
     let proxy = Proxy::before(server.port()).await;
     let redlock = connected(harness::over([proxy.address()]).node_timeout(ms(500))).await;
-    let job = redlock.once("report").slot("today");
+    let job = redlock.once("report").slot("today", Duration::MAX);
     proxy.hold([Direction::ToClient]);
     let mut attempt = Box::pin(reserved_mutex(&redlock, "once:report:today").ttl(ttl).acquire());
     assert!(futures::poll!(&mut attempt).is_pending());
@@ -43,7 +44,7 @@ async fn record_is_retried_for_the_longer_of_both_ttls() {
     {
         let nodes = memory_nodes(1);
         let redlock = nodes.builder().max_ttl(MINUTE).ttl(of_client).connect_lazy().expect("valid");
-        let job = redlock.once("migrate").slot("v42").ttl(of_job);
+        let job = redlock.once("migrate").slot("v42", Duration::MAX).ttl(of_job);
         let (result, ()) = tokio::join!(job.clone().run(async |_| nodes.stop(0)), async {
             sleep(secs(13)).await;
             nodes.start(0);
@@ -58,7 +59,7 @@ async fn job_that_loses_its_lock_before_the_start_tries_again() {
     for has_time in [true, false] {
         let nodes = MemoryNodes::like_production(1, 1);
         nodes.delay(0, ms(300));
-        let job = nodes.redlock().once("report").slot("today").no_overlap();
+        let job = nodes.redlock().once("report").slot("today", Duration::MAX).no_overlap();
         let job = job.acquire_timeout(if has_time { MINUTE } else { ms(950) });
         let (result, ()) = tokio::join!(job.run(async |_| ()), async {
             sleep(ms(301)).await;
@@ -81,7 +82,7 @@ async fn job_that_does_not_start_ends_one_round_after_its_timeout() {
     for (is_done, is_held) in [(false, false), (false, true), (true, false), (true, true)] {
         for moment in (100..2_500).step_by(200) {
             let nodes = MemoryNodes::seeded(3, moment);
-            let job = nodes.redlock().once("report").slot("today").acquire_timeout(secs(1));
+            let job = nodes.redlock().once("report").slot("today", Duration::MAX).acquire_timeout(secs(1));
             if is_done {
                 assert_eq!(job.clone().run(async |_| ()).await.expect("a quorum"), Once::Ran(()));
                 nodes.restart_empty(0);
@@ -106,7 +107,13 @@ async fn job_that_does_not_start_ends_one_round_after_its_timeout() {
 async fn job_whose_lock_ends_while_it_is_recorded_does_not_start() {
     let nodes = memory_nodes(1);
     nodes.delay(0, ms(150));
-    let job = nodes.redlock().once("pay").slot("1").at_most_once().hold_at_most(ms(375)).margin(ms(5));
+    let job = nodes
+        .redlock()
+        .once("pay")
+        .slot("1", Duration::MAX)
+        .at_most_once()
+        .hold_at_most(ms(375))
+        .margin(ms(5));
     let result = job.run_to_end(async |_| ()).await;
     assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
 }

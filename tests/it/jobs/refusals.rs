@@ -1,5 +1,7 @@
 //! A server grants the locks of a job, but refuses its record.
 
+use std::time::Duration;
+
 use harness::{Cluster, promptly, until};
 use redlock_quorum::{AcquireError, Once, RunError};
 
@@ -16,7 +18,7 @@ fn assert_record_is_refused(result: &Result<Once<()>, RunError>) {
 async fn job_whose_record_cannot_be_read_is_refused() {
     for cause in [FORBID_RECORDS, "LPUSH redlock#done:a:1 x"] {
         let cluster = Cluster::start(1).await;
-        let job = cluster.redlock().await.once("a").slot("1");
+        let job = cluster.redlock().await.once("a").slot("1", Duration::MAX);
         cluster.servers[0].type_in::<()>(cause).await;
         assert_record_is_refused(&promptly(job.run(async |_| ())).await);
     }
@@ -28,7 +30,7 @@ async fn job_whose_first_write_is_forbidden_is_refused() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     let earlier_run = acquired(reserved_mutex(&cluster.redlock().await, "once:a")).await;
-    let job = cluster.redlock().await.once("a").slot("1").at_most_once().no_overlap().wait();
+    let job = cluster.redlock().await.once("a").slot("1", Duration::MAX).at_most_once().no_overlap().wait();
     let call = tokio::spawn(job.run(async |_| ()));
     until("the job waits", async || server.type_in("EXISTS redlock#wait:once:a").await).await;
     server.type_in::<()>(FORBID_RECORDS).await;
@@ -43,7 +45,7 @@ const FILL: [&str; 2] = ["CONFIG SET maxmemory-policy noeviction", "CONFIG SET m
 async fn full_servers_store_the_record_of_a_finished_job_only_if_the_majority_needs_them() {
     for (nodes, full, is_on_full_server) in [(1, 1, true), (3, 2, true), (3, 1, false)] {
         let cluster = Cluster::start(nodes).await;
-        let job = cluster.redlock().await.once("a").slot("1");
+        let job = cluster.redlock().await.once("a").slot("1", Duration::MAX);
         let outcome = promptly(job.run(|_| type_into(&cluster.servers[..full], &FILL))).await;
         assert_eq!(outcome.expect("it has started"), Once::Ran(()), "{full} of {nodes}");
         let has_record: bool = cluster.servers[0].type_in("EXISTS redlock#done:a:1").await;

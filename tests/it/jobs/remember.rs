@@ -12,8 +12,8 @@ use crate::common::{HOUR, MINUTE};
 
 const RECORD: &str = "redlock#done:warning:disk";
 
-fn warning(redlock: &Redlock) -> OnceJob {
-    redlock.once("warning").slot("disk")
+fn warning(redlock: &Redlock, remember: Duration) -> OnceJob {
+    redlock.once("warning").slot("disk", remember)
 }
 
 async fn runs(job: &OnceJob) -> bool {
@@ -39,7 +39,7 @@ fn slow_nodes(count: usize) -> MemoryNodes {
 #[tokio::test(start_paused = true)]
 async fn skipped_calls_do_not_extend_the_record() {
     for count in [1, 3] {
-        let job = warning(&slow_nodes(count).redlock()).remember(MINUTE);
+        let job = warning(&slow_nodes(count).redlock(), MINUTE);
         assert!(runs(&job).await);
         assert_eq!(seconds_until_it_runs(&job, || ()).await, 60, "{count} nodes");
     }
@@ -48,7 +48,7 @@ async fn skipped_calls_do_not_extend_the_record() {
 #[tokio::test(start_paused = true)]
 async fn lost_copies_are_restored_without_extending_the_record() {
     let nodes = slow_nodes(3);
-    let job = warning(&nodes.redlock()).remember(2 * MINUTE);
+    let job = warning(&nodes.redlock(), 2 * MINUTE);
     assert!(runs(&job).await);
     nodes.restart_empty(2);
     assert!(!runs(&job).await);
@@ -62,7 +62,7 @@ async fn delayed_copy_does_not_revive_the_record() {
     for left in [5, 30, 55].map(Duration::from_secs) {
         let nodes = slow_nodes(3);
         let (prompt, delayed) = (nodes.redlock(), nodes.redlock());
-        let job = |redlock| warning(redlock).remember(HOUR);
+        let job = |redlock| warning(redlock, HOUR);
         assert!(runs(&job(&prompt)).await);
         let end = Instant::now() + HOUR;
         sleep(HOUR - left).await;
@@ -82,7 +82,7 @@ async fn delayed_copy_does_not_revive_the_record() {
 #[tokio::test(start_paused = true)]
 async fn time_begins_after_the_job_or_before_it_with_at_most_once() {
     for (is_recorded_first, left) in [(false, 60), (true, 40)] {
-        let job = warning(&slow_nodes(1).redlock()).remember(MINUTE);
+        let job = warning(&slow_nodes(1).redlock(), MINUTE);
         let job = if is_recorded_first { job.at_most_once() } else { job };
         let ran = job.clone().run(|_lock| sleep(Duration::from_secs(20))).await;
         assert_eq!(ran.expect("a majority"), Once::Ran(()));
@@ -94,12 +94,8 @@ async fn time_begins_after_the_job_or_before_it_with_at_most_once() {
 async fn invalid_time_is_refused_by_name() {
     let redlock = memory_nodes(1).redlock();
     for (job, expected) in [
-        (
-            warning(&redlock).remember(Duration::from_millis(999)),
-            "remember is 999ms, but must be at least 1s",
-        ),
-        (warning(&redlock).remember(Duration::MAX), "but must be at most a million years"),
-        (redlock.once("report").remember(MINUTE).every(HOUR), "with `slot`, not with `every`"),
+        (warning(&redlock, Duration::from_millis(999)), "remember is 999ms, but must be at least 1s"),
+        (warning(&redlock, Duration::MAX / 2), "but must be at most a million years, or Duration::MAX"),
     ] {
         let Err(RunError::Acquire(AcquireError::Settings(error))) = job.run(async |_lock| ()).await else {
             panic!("not refused: {expected}");
@@ -113,7 +109,7 @@ async fn invalid_time_is_refused_by_name() {
 async fn servers_keep_a_record_and_its_copy_only_for_the_chosen_time() {
     let cluster = Cluster::start(3).await;
     let (redlock, [first, _, last]) = (cluster.redlock().await, &cluster.servers[..]) else { unreachable!() };
-    let job = warning(&redlock).remember(HOUR);
+    let job = warning(&redlock, HOUR);
     assert!(promptly(runs(&job)).await);
     until("all have the record", async || cluster.keys().await.len() == 3).await;
     assert!(first.expiry(RECORD).await.is_some_and(|left| left > HOUR / 2 && left <= HOUR));
@@ -128,16 +124,38 @@ async fn servers_keep_a_record_and_its_copy_only_for_the_chosen_time() {
     for server in &cluster.servers {
         assert!(server.expiry(RECORD).await.is_some_and(|left| left > 5 * MINUTE && left <= 10 * MINUTE));
     }
+}
 
-    // A call without `remember` extends the record.
-    assert!(!promptly(runs(&warning(&redlock))).await);
-    until("seven days", async || first.expiry(RECORD).await.is_some_and(|left| left > 167 * HOUR)).await;
+/// The key can be evicted, so its shadow must last, too.
+/// Guarantee: One run of a job
+#[tokio::test]
+async fn skip_for_ever_makes_an_earlier_record_last_and_no_later_skip_shortens_it() {
+    const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
+    let cluster = Cluster::start(1).await;
+    let (redlock, server) = (cluster.redlock().await, &cluster.servers[0]);
+    assert!(promptly(runs(&warning(&redlock, HOUR))).await);
+    for remember in [Duration::MAX, HOUR] {
+        assert!(!promptly(runs(&warning(&redlock, remember))).await);
+        assert!(server.expiry(RECORD).await.is_some_and(|left| left > CENTURY));
+        let shadow: String = server.type_in(&format!("HGET redlock#held ={RECORD}")).await;
+        let end = shadow.split(' ').next().and_then(|end| end.parse().ok()).map(Duration::from_millis);
+        assert!(end > Some(2 * CENTURY), "{shadow}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn version_does_not_run_again_after_a_quiet_year() {
+    let nodes = memory_nodes(3);
+    assert!(runs(&warning(&nodes.redlock(), Duration::MAX)).await);
+    sleep(MINUTE).await;
+    tokio::time::advance(365 * 24 * HOUR).await;
+    assert!(!runs(&warning(&nodes.redlock(), Duration::MAX)).await);
 }
 
 #[tokio::test]
 async fn server_accepts_the_longest_time() {
     let cluster = Cluster::start(1).await;
-    let job = warning(&cluster.redlock().await).remember(Duration::from_secs(1_000_000 * 365 * 24 * 3_600));
+    let job = warning(&cluster.redlock().await, Duration::from_secs(1_000_000 * 365 * 24 * 3_600));
     assert!(promptly(runs(&job)).await);
     assert!(!promptly(runs(&job)).await);
 }
@@ -150,7 +168,7 @@ async fn record_and_its_shadow_cost_less_than_450_bytes() {
     let redlock =
         promptly(cluster.builder().holder("checkout-6d4cf56db6-x2k8p/1").connect()).await.expect("running");
     for first in (0..RECORDS).step_by(20) {
-        let job = |number| redlock.once("payment").slot(format!("{number:036}")).remember(HOUR);
+        let job = |number| redlock.once("payment").slot(format!("{number:036}"), HOUR);
         promptly(join_all((first..first + 20).map(async |number| assert!(runs(&job(number)).await)))).await;
     }
     let server = &cluster.servers[0];

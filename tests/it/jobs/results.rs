@@ -1,6 +1,7 @@
 //! Which results of a job are recorded as done.
 
 use std::future::ready;
+use std::time::Duration;
 
 use harness::memory_nodes;
 use redlock_quorum::{Finished, JobValue, Once, Skipped, Success, Tried};
@@ -9,7 +10,7 @@ const GOOD: Result<u32, &str> = Ok(7);
 const BAD: Result<u32, &str> = Err("the disk is full");
 
 async fn is_recorded(value: impl JobValue) -> bool {
-    let job = memory_nodes(1).redlock().once("backup").slot("1");
+    let job = memory_nodes(1).redlock().once("backup").slot("1", Duration::MAX);
     let outcome = job.clone().run(|_| ready(Ok::<_, ()>(value))).await;
     assert!(matches!(outcome, Ok(Once::Ran(Ok(_)))));
     job.inspect().await.expect("a quorum").is_done()
@@ -63,7 +64,9 @@ async fn exit_status_decides_whether_a_job_is_recorded() {
 #[test]
 fn blocking_job_with_a_failure_inside_ok_runs_again() {
     let redlock = memory_nodes(1).builder().connect_blocking().expect("in-memory nodes");
-    let run = |result| redlock.once("backup").slot("1").run(|_| Ok::<_, ()>(result)).expect("a quorum");
+    let run = |result| {
+        redlock.once("backup").slot("1", Duration::MAX).run(|_| Ok::<_, ()>(result)).expect("a quorum")
+    };
     let expected = [Once::Ran(Ok(BAD)), Once::Ran(Ok(GOOD)), Once::Skipped(Skipped::Done)];
     assert_eq!([BAD, GOOD, GOOD].map(run), expected);
 }

@@ -13,7 +13,7 @@ use crate::common::{secs, slow_nodes};
 const LIMIT: Duration = secs(5);
 
 fn limited(nodes: &MemoryNodes) -> OnceJob {
-    nodes.redlock().once("report").slot("1").hold_at_most(LIMIT).margin(secs(2))
+    nodes.redlock().once("report").slot("1", Duration::MAX).hold_at_most(LIMIT).margin(secs(2))
 }
 
 async fn run_until_stopped(job: &OnceJob) {
@@ -30,7 +30,7 @@ async fn retry_after_hold_at_most_runs_after_the_time_to_stop() {
         run_until_stopped(&job).await;
         let elsewhere = limited(&nodes).acquire_timeout(Duration::ZERO).run(async |_| ()).await;
         assert!(matches!(elsewhere, Err(RunError::Acquire(AcquireError::Held(_)))), "{elsewhere:?}");
-        let retry = job.slot(next_slot).run(async |_| assert!(begin.elapsed() >= LIMIT)).await;
+        let retry = job.slot(next_slot, Duration::MAX).run(async |_| assert!(begin.elapsed() >= LIMIT)).await;
         assert_eq!(retry.expect("a quorum"), Once::Ran(()), "{no_overlap}, {next_slot}");
     }
 }
@@ -38,7 +38,7 @@ async fn retry_after_hold_at_most_runs_after_the_time_to_stop() {
 #[tokio::test(start_paused = true)]
 async fn retry_after_a_loss_in_an_outage_runs_the_job() {
     let nodes = memory_nodes(1);
-    let job = nodes.redlock().once("report").slot("1");
+    let job = nodes.redlock().once("report").slot("1", Duration::MAX);
     tokio::join!(run_until_stopped(&job), async {
         sleep(secs(1)).await;
         nodes.stall(0);
@@ -86,7 +86,8 @@ async fn own_result_type_decides_whether_a_job_is_done() {
     }
 
     let redlock = memory_nodes(3).redlock();
-    let run = async |is_sent| redlock.once("report").slot("1").run(async |_| Sent(is_sent)).await;
+    let run =
+        async |is_sent| redlock.once("report").slot("1", Duration::MAX).run(async |_| Sent(is_sent)).await;
     assert_eq!(run(false).await.expect("a quorum"), Once::Ran(Sent(false)));
     assert_eq!(run(true).await.expect("a quorum"), Once::Ran(Sent(true)));
     assert_eq!(run(true).await.expect("a quorum"), Once::Skipped(Skipped::Done));

@@ -2,6 +2,7 @@
 //!
 //! The ttl is an hour, so the next renewal is twenty minutes away. What the holder learns within seconds comes from the servers.
 
+use std::time::Duration;
 use std::time::Instant;
 
 use futures::future::join_all;
@@ -312,7 +313,8 @@ async fn single_look_and_record_of_a_job_are_not_tracked() {
     let Scene { cluster, redlock } = Scene::over(1).await;
     assert_eq!(promptly(redlock.election("room").leader()).await.expect("a quorum"), None);
     for is_first in [true, false] {
-        let job = promptly(redlock.once("report").slot("1").run(async |_| Ok::<_, ()>(()))).await;
+        let job =
+            promptly(redlock.once("report").slot("1", Duration::MAX).run(async |_| Ok::<_, ()>(()))).await;
         assert_eq!(matches!(job.expect("a quorum"), redlock_quorum::Once::Ran(_)), is_first);
     }
     let is_clean = async || cluster.servers[0].info("stats", "tracking_total_keys").await == "0";

@@ -47,7 +47,7 @@ async fn list_has_each_kind_of_lock_sorted_by_name() {
         redlock.fenced_mutex("a").await.expect("free"),
         redlock.namespace("redlock2").mutex("c").await.expect("free"),
     );
-    let _done = redlock.once("job").slot("1").run(async |_| ()).await.expect("it runs");
+    let _done = redlock.once("job").slot("1", Duration::MAX).run(async |_| ()).await.expect("it runs");
 
     let watcher = nodes.builder().read_only().connect().await.expect("valid settings");
     assert_eq!(listed(&watcher, "").await, ["a 3", "b 3", "semaphore:exports:1 3"]);

@@ -76,7 +76,7 @@ async fn error_of_each_verb_names_the_lock_and_the_cause() {
     let at_limit = |key: &str| (key.to_owned(), LossCause::HoldAtMost);
     let mutex = redlock.mutex("a").hold_at_most(MINUTE);
     assert_eq!(loss_of(mutex.run(|_| pending::<()>()).await), at_limit("redlock:a"));
-    let job = redlock.once("b").slot("1").hold_at_most(MINUTE);
+    let job = redlock.once("b").slot("1", Duration::MAX).hold_at_most(MINUTE);
     assert_eq!(loss_of(job.run(|_| pending::<()>()).await), at_limit("redlock:once:b:1"));
     let election = redlock.election("c").hold_at_most(MINUTE);
     assert_eq!(loss_of(election.try_run(|_| pending::<()>()).await), at_limit("redlock:c"));

@@ -31,7 +31,7 @@ async fn assert_all_are_kept(redlock: &Redlock, time: Duration) {
         let result = lock.clone().wait_forever().run(|_| sleep(time)).await;
         assert!(result.is_ok(), "{lock:?}: {result:?}");
     }));
-    let job = redlock.once("job").slot("1").no_overlap().wait().run(|_| sleep(time));
+    let job = redlock.once("job").slot("1", Duration::MAX).no_overlap().wait().run(|_| sleep(time));
     let leader = async {
         match redlock.election("election").campaign().await {
             // An election refuses a `node_timeout` that does not fit into its lease.
@@ -159,7 +159,7 @@ async fn margin_of_a_lock_or_job_replaces_that_of_the_client() {
         assert_eq!(time_until_lost(lock.hold_at_most(secs(30)).margin(secs(8)).run(hang)).await, secs(22));
     }
     for job in [redlock.once("a"), redlock.once("b").no_overlap()] {
-        let job = job.slot("1").hold_at_most(secs(30)).margin(secs(8));
+        let job = job.slot("1", Duration::MAX).hold_at_most(secs(30)).margin(secs(8));
         assert_eq!(time_until_lost(job.run(hang)).await, secs(22));
     }
     assert_eq!(time_until_lost(redlock.mutex("other").hold_at_most(secs(30)).run(hang)).await, secs(29));
@@ -170,7 +170,8 @@ async fn margin_of_a_lock_or_job_replaces_that_of_the_client() {
 fn margin_above_the_ttl_of_a_blocking_lock_or_job_is_refused() {
     let redlock = memory_nodes(1).builder().connect_blocking().expect("valid settings");
     let of_lock = redlock.mutex("a").margin(secs(11)).run(|_| ()).expect_err("refused");
-    let of_job = redlock.once("a").slot("1").margin(secs(11)).run(|_| ()).expect_err("refused");
+    let of_job =
+        redlock.once("a").slot("1", Duration::MAX).margin(secs(11)).run(|_| ()).expect_err("refused");
     for error in [of_lock, of_job] {
         assert_eq!(error.to_string(), "ttl is 10s, but must be longer than drift plus margin (11.102s)");
     }
@@ -199,7 +200,7 @@ async fn work_that_stops_at_is_valid_has_seen_the_loss() {
     };
     let result = redlock.mutex("a").hold_at_most(secs(6)).margin(secs(5)).run(work).await;
     assert!(matches!(result, Err(RunError::Lost(_))), "{result:?}");
-    let job = redlock.once("job").slot("1").hold_at_most(secs(6)).margin(secs(5));
+    let job = redlock.once("job").slot("1", Duration::MAX).hold_at_most(secs(6)).margin(secs(5));
     assert_eq!(job.run(work).await.expect("it has run"), Once::NotRecorded(()));
 }
 

@@ -83,8 +83,8 @@ impl Lock {
             Permit => Lock::Plain(client.semaphore(name, 1).into()),
             Reader => Lock::Plain(client.rwlock(name).read().into()),
             Writer => Lock::Plain(client.rwlock(name).write().into()),
-            Job => Lock::Job(client.once(name).slot("1").wait()),
-            NoOverlap => Lock::Job(client.once(name).slot("1").no_overlap()),
+            Job => Lock::Job(client.once(name).slot("1", Duration::MAX).wait()),
+            NoOverlap => Lock::Job(client.once(name).slot("1", Duration::MAX).no_overlap()),
             Leader => Lock::Election(client.election(name)),
             _ => Lock::Plain(client.mutex(name).into()),
         }
@@ -359,7 +359,7 @@ async fn next_holder_of_the_outer_lock_finds_the_inner_one_free() {
             let (nodes, has_begun) = (MemoryNodes::like_production(3, 1), Cell::new(false));
             let first = nodes.redlock();
             let run = async |client: &Redlock| {
-                let job = client.once("import").slot("1").wait().hold_at_most(secs(3));
+                let job = client.once("import").slot("1", Duration::MAX).wait().hold_at_most(secs(3));
                 let job = if let Some(margin) = margin { job.margin(margin) } else { job };
                 let step = async |_| {
                     if !has_begun.replace(true) {

@@ -193,7 +193,7 @@ async fn reservation_is_no_leader() {
 #[tokio::test]
 async fn reservation_is_no_running_job() {
     let cluster = Cluster::start(1).await;
-    let (server, job) = (&cluster.servers[0], cluster.redlock().await.once("job").slot("1"));
+    let (server, job) = (&cluster.servers[0], cluster.redlock().await.once("job").slot("1", Duration::MAX));
     let key = format!("redlock:{}", promptly(job.inspect()).await.expect("answered").lock_name());
     server.ask::<()>(redis::cmd("SET").arg(&key).arg(RESERVATION).arg("PX").arg(60_000)).await;
     let looks = server.calls("pttl").await;

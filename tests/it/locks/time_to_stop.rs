@@ -41,7 +41,7 @@ async fn run(kind: &'static str, redlock: &Redlock) -> JoinHandle<Option<RunErro
             "semaphore" => redlock.semaphore("a", 1).run(|_| work()).await.err(),
             "read" => redlock.rwlock("a").read().run(|_| work()).await.err(),
             "write" => redlock.rwlock("a").write().run(|_| work()).await.err(),
-            "once" => redlock.once("a").slot("1").no_overlap().run(|_| work()).await.err(),
+            "once" => redlock.once("a").slot("1", Duration::MAX).no_overlap().run(|_| work()).await.err(),
             _ => redlock.election("a").run(|_| work()).await.err().map(RunError::from),
         }
     });
@@ -57,8 +57,8 @@ fn waiters(redlock: &Redlock, resources: &[&str]) -> Vec<JoinHandle<Duration>> {
     let wait = move |redlock: Redlock, resource: String| async move {
         let job = redlock.once("a").wait();
         let job = match &*resource {
-            "once:a:1" => job.slot("1"),
-            "once:a" => job.slot("2").no_overlap(),
+            "once:a:1" => job.slot("1", Duration::MAX),
+            "once:a" => job.slot("2", Duration::MAX).no_overlap(),
             "semaphore:a:1" => return redlock.semaphore("a", 1).run(work).await,
             _ => return redlock.mutex(resource).run(work).await,
         };
@@ -271,7 +271,7 @@ async fn run_that_loses_one_lock_keeps_the_others() {
             };
             let error = match kind {
                 "set" => redlock.mutex_all(resources).run(work).await.err(),
-                _ => redlock.once("a").slot("1").no_overlap().run(work).await.err(),
+                _ => redlock.once("a").slot("1", Duration::MAX).no_overlap().run(work).await.err(),
             };
             assert!(matches!(error, Some(RunError::Lost(_))), "{kind}");
             assert_start_when_the_validity_ends(both, kind).await;

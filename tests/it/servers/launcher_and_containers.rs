@@ -5,6 +5,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use crate::repository::tidy::read;
 use harness::pausable::PausableClient;
@@ -128,7 +129,9 @@ async fn launched_servers_can_vote_at_once_after_a_restart() {
 async fn extra_lengthy_launched_server_with_a_torn_file_keeps_earlier_data() {
     let (launched, node) = Launched::start("1");
     let short = || builder(std::slice::from_ref(&node));
-    let job = async |redlock: &Redlock| redlock.once("earlier").slot("1").run(async |_lock| ()).await;
+    let job = async |redlock: &Redlock| {
+        redlock.once("earlier").slot("1", Duration::MAX).run(async |_lock| ()).await
+    };
     let paused = PausableClient::connect(short()).await;
     assert_eq!(promptly(job(&paused)).await.expect("a quorum"), Once::Ran(()));
     let holder = promptly(paused.mutex("job").acquire()).await.expect("free");

@@ -141,7 +141,7 @@ async fn recorded_slot_does_not_run_again() {
         ("50%", "b:c", "redlock#done:50%25:b:c done:1798000000:host/1", dated),
     ] {
         server.type_in::<()>(&format!("SET {record} EX 600")).await;
-        let job = redlock.once(name).slot(slot);
+        let job = redlock.once(name).slot(slot, Duration::MAX);
         let status = promptly(job.inspect()).await.expect("a reply");
         assert_eq!((status.done_since(), status.done_by()), shown, "{record}");
         assert_done(job, record).await;
@@ -236,8 +236,23 @@ async fn ledger_of_format_8_keeps_its_age_its_verdict_and_its_shadows() {
         assert_eq!(attempt.is_ok(), can_vote, "{namespace}: {attempt:?}");
         let held = promptly(redlock.mutex("held").inspect()).await.expect("the server runs");
         assert_eq!(held.holder(), Some("host/1"));
-        let status = async |slot| promptly(redlock.once("job").slot(slot).inspect()).await.expect("it runs");
+        let status = async |slot| {
+            promptly(redlock.once("job").slot(slot, Duration::MAX).inspect()).await.expect("it runs")
+        };
         assert_eq!(status("v1").await.done_by(), Some("host/1"));
-        assert_eq!(status("v2").await.unknown_until().is_some(), namespace == "unclean");
+        assert_eq!(status("v2").await.is_unknown(), namespace == "unclean");
     }
+}
+
+/// Format 9. The present period has the number 0, and so began in 1970.
+#[tokio::test]
+async fn stored_schedule_vouches_for_its_period() {
+    let server = Server::start().await;
+    server
+        .ask::<()>(redis::cmd("SET").arg("redlock#done:job:").arg("schedule:0:every 10000000000000000000ns"))
+        .await;
+    let job = connected(over([server.address()])).await.once("job").every(secs(10_000_000_000));
+    let (sender, mut periods) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(job.run_on_schedule(move |_, period| std::future::ready(sender.send(period.number()))));
+    assert_eq!(promptly(periods.recv()).await, Some(0));
 }

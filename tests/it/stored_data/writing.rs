@@ -4,6 +4,7 @@
 //! [`reading`](super::reading), and then correct the snapshot and docs/operations.md#keys.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use std::time::Instant;
 
 use futures::future::join_all;
@@ -121,10 +122,10 @@ async fn each_kind_of_lock_writes_its_snapshot() {
 
     // With this period, the present one has the number 1.
     let periodic = redlock.once("periodic").every(secs(since_1970().as_secs()));
-    for job in [redlock.once("50%:done").slot("v:1"), periodic] {
+    for job in [redlock.once("50%:done").slot("v:1", Duration::MAX), periodic] {
         assert_eq!(promptly(job.run(async |_| ())).await.expect("free"), Once::Ran(()));
     }
-    let job = redlock.once("50%:running").slot("v:1").no_overlap();
+    let job = redlock.once("50%:running").slot("v:1", Duration::MAX).no_overlap();
     let outcome = job.run(async |_| assert_stored(&servers, include_str!("locks.txt")).await).await;
     assert_eq!(outcome.expect("free"), Once::Ran(()));
 }
@@ -166,4 +167,46 @@ async fn cluster_clients_write_their_snapshots() {
         assert_stored(&cluster.masters, expected).await;
     }))
     .await;
+}
+
+/// Format 9.
+#[cfg(feature = "cron")]
+#[tokio::test]
+async fn schedules_write_their_snapshot() {
+    let server = Server::start_new(&[]).await;
+    let redlock = client([server.address()]).await;
+    let yearly = redlock.once("a:b").cron(" 0  0 1 jan * utc").expect("valid");
+    let ran = promptly(yearly.clone().run(async |_| ())).await;
+    assert_eq!(ran.expect("free"), Once::Ran(()));
+    tokio::spawn(yearly.run_on_schedule(async |_, _| ()));
+    tokio::spawn(redlock.once("c").every(secs(10_000_000_000)).run_on_schedule(async |_, _| ()));
+    until("three records", async || {
+        server.all_keys().await.iter().filter(|key| key.contains("#done:")).count() == 3
+    })
+    .await;
+
+    let year = jiff::Timestamp::now().to_string()[..4].parse::<u32>().expect("a year");
+    let next: jiff::Timestamp = format!("{}-01-01T00:00:00Z", year + 1).parse().expect("a time");
+    assert!(server.value(&format!("redlock#done:a%3Ab:{year}-01-01T00:00:00Z")).await.is_some());
+    for (key, value, life) in [
+        (
+            "redlock#done:a%3Ab:",
+            format!("schedule:{}:cron 0 0 1 1 * UTC", next.as_millisecond()),
+            730 * 24 * HOUR,
+        ),
+        (
+            "redlock#done:c:",
+            "schedule:10000000000000:every 10000000000000000000ns".to_owned(),
+            secs(20_000_000_000),
+        ),
+    ] {
+        assert_eq!(server.value(key).await.as_ref(), Some(&value));
+        let days = server.expiry(key).await.map(|left| (left + HOUR - life).as_secs() / 86_400);
+        assert!(matches!(days, Some(7 | 9)), "a week, or two days more in a leap year: {days:?}");
+        let field = format!("HGET redlock#held ={key}");
+        until("the shadow", async || {
+            server.type_in::<Option<String>>(&field).await.is_some_and(|it| it.ends_with(&value))
+        })
+        .await;
+    }
 }

@@ -43,7 +43,7 @@ fn heavy_results_of_frequent_calls_beside_forget_are_true() {
         // Only a run that outlasts a long fault loses its lock.
         let has_long_runs = seed / 8 % 2 == 1;
         seen.extend(play(seed, remember, faults, async move |caller| {
-            let job = caller.job().slot("v1");
+            let job = caller.job().slot("v1", remember.unwrap_or(Duration::MAX));
             let calls = async {
                 while caller.process.elapsed() < END {
                     let work = caller.up_to(if caller.one_in(16) { secs(12) } else { ms(200) });
@@ -216,9 +216,6 @@ impl Caller<'_> {
         }
         if self.settings.no_overlap {
             job = job.no_overlap();
-        }
-        if let Some(time) = self.settings.remember {
-            job = job.remember(time);
         }
         job
     }

@@ -170,7 +170,11 @@ impl Turn {
             Kind::Election => Held::Leader(client.election(name).campaign().await?),
             Kind::Semaphore(permits) => Held::Plain(client.semaphore(name, permits).acquire().await?),
             Kind::Job => {
-                let job = client.once(name).slot(rand::random::<u64>().to_string()).no_overlap().wait();
+                let job = client
+                    .once(name)
+                    .slot(rand::random::<u64>().to_string(), Duration::MAX)
+                    .no_overlap()
+                    .wait();
                 let _outcome = job.run(|lock| work(Handle::Lock(lock), None)).await?;
                 return Ok(Ok(()));
             }

@@ -138,6 +138,7 @@ mod tutorial {
     }
 }
 
+#[cfg(feature = "cron")]
 mod service {
     use super::{Cluster, Program};
 
@@ -153,7 +154,6 @@ mod service {
     async fn extra_lengthy_replica_at_sigterm_exits_and_the_other_leads() {
         let cluster = Cluster::start(1).await;
         let mut first = Program::start("service", &cluster.addresses()[0]);
-        first.prints("reporting minute").await;
         first.prints("leading in term").await;
         let mut second = Program::start("service", &cluster.addresses()[0]);
         first.process.terminate();
@@ -161,6 +161,16 @@ mod service {
         second.prints("leading in term").await;
         second.process.terminate();
         second.succeeds().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn report_runs_at_the_first_full_minute() {
+        let nodes = harness::memory_nodes(1);
+        let minute =
+            tokio::time::timeout(Duration::from_secs(60), report_each_minute(&nodes.redlock())).await;
+        assert!(
+            minute.is_err() && nodes.keys(0).contains(&"redlock#done:report:2116-02-20T23:54:00Z".to_owned())
+        );
     }
 
     #[tokio::test(start_paused = true)]

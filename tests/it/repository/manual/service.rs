@@ -19,7 +19,7 @@ async fn lead(redlock: &Redlock) -> Result<(), AcquireError> {
 }
 
 async fn report_each_minute(redlock: &Redlock) -> Result<(), AcquireError> {
-    let job = redlock.once("report").every(Duration::from_secs(60));
+    let job = redlock.once("report").cron("* * * * * UTC")?;
     let job = job.hold_at_most(Duration::from_secs(40)); // stops a run that hangs
     job.run_on_schedule(async |_lock, period| {
         report(redlock, period).await.inspect_err(|error| eprintln!("no report: {error}"))
@@ -28,7 +28,7 @@ async fn report_each_minute(redlock: &Redlock) -> Result<(), AcquireError> {
 
 async fn report(redlock: &Redlock, period: Period) -> Result<(), Error> {
     redlock.mutex("ledger").run(async |_lock| {
-        println!("reporting minute {}", period.number());
+        println!("reporting the minute from {}", period.number());
         Ok(())
     }).await? // `?` is for the lock. The result of the work is returned.
 }

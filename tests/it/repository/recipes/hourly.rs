@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use redlock_quorum::{Once, Redlock};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -8,7 +6,7 @@ async fn every_hour(
     redlock: &Redlock,
     send_report: impl Future<Output = Result<(), Error>>,
 ) -> Result<(), Error> {
-    let job = redlock.once("report").every(Duration::from_secs(3600)).no_overlap().wait();
+    let job = redlock.once("report").cron("0 * * * * UTC")?.no_overlap().wait();
     match job.run(|_lock| send_report).await? {
         Once::Ran(result) | Once::NotRecorded(result) => result?, // the error of your job
         Once::Skipped(reason) => println!("not sent by this machine: {reason}"),

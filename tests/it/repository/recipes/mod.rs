@@ -38,6 +38,7 @@ fn tested_recipes_are_the_displayed_code() {
     assert!(crate::repository::tidy::read("docs/coming-from.md").contains(include_str!("replace.rs")));
 }
 
+#[cfg(feature = "cron")]
 mod scheduled_job {
     use std::future::pending;
     use std::sync::{Arc, Mutex};
@@ -68,13 +69,15 @@ mod scheduled_job {
         }
         tokio::time::sleep(3 * HOUR).await;
         let attempts = attempts.lock().expect("no panic");
-        // The first and the last hour are incomplete.
+        // The last hour is incomplete.
         let counts: Vec<_> = attempts.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
-        assert!(counts.len() == 4 && counts[1..3] == [3, 3], "{counts:?}");
+        assert!(counts.len() == 3 && counts[..2] == [3, 3], "{counts:?}");
     }
 }
 
+#[cfg(feature = "cron")]
 mod hourly_job {
+    use std::time::Duration;
 
     include!("hourly.rs");
 

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use redlock_quorum::{Once, Redlock};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -11,7 +13,7 @@ async fn import(
 ) -> Result<(), Error> {
     // The lock of stopped work can stay for its ttl. So wait for it, and do not use `try_run`.
     let ledger = redlock.mutex("ledger");
-    let job = redlock.once("import").slot(day).wait().run(async |_job| -> Result<(), Error> {
+    let job = redlock.once("import").slot(day, Duration::MAX).wait().run(async |_job| -> Result<(), Error> {
         ledger.run(async |_ledger| work().await).await?
     });
     match job.await? {

@@ -5,7 +5,7 @@ use redlock_quorum::{Once, Redlock};
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 async fn pay(redlock: &Redlock, request_key: String) -> Result<&'static str, Error> {
-    let payment = redlock.once("payment").slot(&request_key).remember(Duration::from_secs(3600));
+    let payment = redlock.once("payment").slot(&request_key, Duration::from_secs(3600));
     // Without a timeout, a request could be charged long after its customer has given up.
     let payment = payment.wait().acquire_timeout(Duration::from_secs(5));
     // The task continues if the web server drops this handler.

@@ -1,0 +1,144 @@
+//! Ends the wait of a periodic job that is blocked. Its scheduler starts a call in each period, so without an
+//! end, the calls behind a hung run would pile up in silence, and then all run.
+//!
+//! A run of the call's own slot does not block it: if that run fails, the call takes over, however late.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::client::call::Call;
+use crate::client::claim::CheckedLock;
+use crate::error::{AcquireError, Held};
+use crate::protocol::claim::holder::HolderStatus;
+use crate::protocol::reservation::is_reservation;
+use crate::protocol::text::printable;
+use crate::protocol::time::Instant;
+use crate::protocol::wire::{Command, Usage};
+use crate::system::clock::{sleep_until, sleep_within, wall_clock};
+use crate::system::sync::lock;
+
+/// Even with a short period, a call outwaits a dead holder and a restart.
+const MIN_WAIT: Duration = Duration::from_secs(30);
+
+/// How often a call that is overdue looks at what it waits for.
+const POLL: Duration = Duration::from_secs(1);
+
+pub(crate) struct WaitLimit {
+    job: String,
+    /// The next scheduled time, since 1970.
+    warns_at: Duration,
+    /// The third one.
+    ends_at: Duration,
+    /// Set by the command, which has no log.
+    print_warning: Option<fn(&str)>,
+    /// Outlives the algorithm, which starts again after a sleep of the caller. Locked only for one access.
+    progress: Mutex<Progress>,
+}
+
+struct Progress {
+    /// When the call began, or has last seen a run of its own slot.
+    blocked_since: Instant,
+    has_warned: bool,
+}
+
+/// What a call waits for.
+enum Obstacle {
+    RunOfOwnSlot,
+    /// Also if the lock of its slot belongs to another call that waits for this run.
+    RunOfOtherSlot(AcquireError),
+    Nodes(AcquireError),
+    /// The nodes have not answered yet.
+    Unknown,
+}
+
+impl WaitLimit {
+    pub(crate) fn new(
+        job: String,
+        (warns_at, ends_at): (Duration, Duration),
+        print_warning: Option<fn(&str)>,
+        now: Instant,
+    ) -> Self {
+        let progress = Mutex::new(Progress { blocked_since: now, has_warned: false });
+        WaitLimit { job, warns_at, ends_at, print_warning, progress }
+    }
+
+    /// Completes when the call must give up, with its error. `shared` is the lock that all slots share, and
+    /// `has_slot` says whether the call has that of its slot.
+    pub(super) async fn expire(
+        &self,
+        call: &Call,
+        shared: Option<&CheckedLock>,
+        has_slot: &AtomicBool,
+    ) -> AcquireError {
+        let clock = &*call.request.client.context.clock;
+        sleep_within(clock, Duration::ZERO..self.warns_at).await;
+        loop {
+            let error = match obstacle(call, shared, has_slot.load(Ordering::Relaxed)).await {
+                Obstacle::RunOfOwnSlot => {
+                    lock(&self.progress).blocked_since = clock.now();
+                    None
+                }
+                Obstacle::RunOfOtherSlot(error) => {
+                    self.warn_once("another run has not ended", &error);
+                    Some(error)
+                }
+                Obstacle::Nodes(error) => {
+                    self.warn_once("the nodes give no lock", &error);
+                    Some(error)
+                }
+                Obstacle::Unknown => None,
+            };
+            let min_end = lock(&self.progress).blocked_since + MIN_WAIT;
+            if wall_clock(clock) >= self.ends_at && clock.now() >= min_end {
+                return error.unwrap_or_else(|| call.no_answer());
+            }
+            sleep_until(clock, clock.now() + POLL).await;
+        }
+    }
+
+    fn warn_once(&self, reason: &str, error: &AcquireError) {
+        if std::mem::replace(&mut lock(&self.progress).has_warned, true) {
+            return;
+        }
+        let job = printable(&self.job);
+        let warning = format!(
+            "the job {job} still waits at its next scheduled time, and gives up at the third, because {reason}: {error}"
+        );
+        warn!("{warning}");
+        if let Some(print) = self.print_warning {
+            print(&warning);
+        }
+    }
+}
+
+async fn obstacle(call: &Call, shared: Option<&CheckedLock>, has_slot: bool) -> Obstacle {
+    let (client, error_of) = (&call.request.client, |key| call.request.local_error(key));
+    let of_slot = match error_of(&call.lock.key) {
+        Some(AcquireError::Held(held)) => held,
+        Some(error) => return Obstacle::Nodes(error),
+        None => return Obstacle::Unknown,
+    };
+    let Some(shared) = shared else {
+        return if has_slot { Obstacle::Unknown } else { Obstacle::RunOfOwnSlot };
+    };
+    if has_slot {
+        return match error_of(&shared.key) {
+            Some(error @ AcquireError::Held(_)) => Obstacle::RunOfOtherSlot(error),
+            Some(error) => Obstacle::Nodes(error),
+            None => Obstacle::Unknown,
+        };
+    }
+    // If both holders have the same name, this can mistake a waiter for a run. That waiter gives up, too, and
+    // this call then gets the lock of the slot.
+    let holder = if of_slot.is_local() { Some(&*client.settings.holder) } else { of_slot.holder() };
+    let (inspect, config) = (Command::Inspect { key: shared.key.with(Usage::Untracked) }, client.config());
+    let round = client.context.ask_all(config, &inspect).await;
+    match HolderStatus::of(&round, config.quorum) {
+        HolderStatus::Held { value, .. } if value.holder() != holder && !is_reservation(&value) => {
+            let held = Held::remotely(Some(value), round.report(config).about(&shared.key));
+            Obstacle::RunOfOtherSlot(AcquireError::Held(Box::new(held)))
+        }
+        _ => Obstacle::RunOfOwnSlot,
+    }
+}
