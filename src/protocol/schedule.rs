@@ -6,7 +6,8 @@
 //! was never written, because each majority has a node in common with the one that would have stored it.
 //!
 //! That holds only if the time is true for each node. So it is never copied from another node, and an
-//! extension never creates the key: the node may have been flushed since it was read.
+//! extension never creates the key: the node may have been flushed since it was read. A node that goes back to
+//! an older snapshot can still vouch for a period whose record it has lost.
 
 use std::time::Duration;
 

@@ -43,7 +43,12 @@ impl Calendar {
         let (fields, zone) = match words[..] {
             [name, zone] if name.starts_with('@') => (&words[..1], zone),
             [_, _, _, _, _, zone] if zone.starts_with(char::is_alphabetic) => (&words[..5], zone),
-            _ => return Err(FORMAT.to_owned()),
+            _ if words.len() < 6 => return Err(format!("{FORMAT}. The time zone or a field is missing")),
+            _ => {
+                return Err(format!(
+                    "{FORMAT}. The zone is a name at the end, and there is no field for seconds or years"
+                ));
+            }
         };
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
         // The default skips `30 2,14 * * *` once in spring, and repeats it in autumn.

@@ -111,11 +111,11 @@ fn unclear_schedule_is_refused_with_its_cause() {
     let long = format!("{}0 * * * * UTC", "0,".repeat(MAX_BYTES / 2));
     for (schedule, cause) in [
         ("", "five fields"),
-        ("0 3 * * *", "and then a time zone"),
+        ("0 3 * * *", "The time zone or a field is missing"),
         ("0 3 * * MON", "and then a time zone"),
         ("@daily", "and then a time zone"),
         ("0 0 3 * * *", "five fields"),
-        ("0 0 3 * * * UTC", "five fields"),
+        ("0 0 3 * * * UTC", "no field for seconds"),
         ("CRON_TZ=UTC 0 3 * * *", "and then a time zone"),
         ("0 3 * * * +02:00", "and then a time zone"),
         ("0 3 * * * Europe/Nowhere", "install tzdata"),

@@ -217,17 +217,13 @@ struct Backoff {
 
 impl Backoff {
     fn new(period: &Occurrence, max: Duration) -> Self {
-        Backoff { next: first_backoff(period), max: max.min(period.length() / 4) }
+        Backoff { next: MIN_BACKOFF.min(period.length() / 16), max: max.min(period.length() / 4) }
     }
 
     fn take(&mut self) -> Duration {
         let grown = self.max.min(self.next * 4);
         std::mem::replace(&mut self.next, grown)
     }
-}
-
-fn first_backoff(period: &Occurrence) -> Duration {
-    MIN_BACKOFF.min(period.length() / 16)
 }
 
 /// All points in time are durations since 1970, on the wall clock.
@@ -297,6 +293,7 @@ impl Schedule {
 
     /// Returns `true` when the next attempt can begin, and `false` when the clock has left the period.
     async fn wait_until_due(&self, period: &Occurrence, due_at: Duration) -> bool {
+        let mut backoff = Backoff::new(period, MAX_SILENCE);
         loop {
             let now = self.now();
             if !period.contains(now) {
@@ -315,7 +312,13 @@ impl Schedule {
                 match self.can_make_up(period).await {
                     Some(true) if period.contains(self.now()) => return true,
                     Some(_) => {}
-                    None => self.sleep_within(period, self.now() + first_backoff(period)).await,
+                    None => {
+                        warn!(
+                            job = %printable(&self.job.name),
+                            "scheduled job could not start: too few nodes answer to tell whether they knew the schedule when the present period began"
+                        );
+                        self.sleep_within(period, self.now() + backoff.take()).await;
+                    }
                 }
             }
         }
@@ -334,7 +337,7 @@ impl Schedule {
             warn!(
                 job = %printable(&self.job.name),
                 first_run = %in_utc(period.end.as_secs()),
-                "schedule begins with its next period: it is new or changed, or the nodes have lost its records, so they cannot tell whether the present period has run"
+                "schedule begins with its next period: it is new or changed, or the nodes have lost its records, so they cannot tell whether the present period has run. If it has not, call run or redlock once"
             );
         }
         Some(was_known)

@@ -33,7 +33,14 @@ pub(crate) fn print(error: &clap::Error) {
         return warn(message);
     }
     let _ = error.print();
-    if !word.starts_with('-') {
+    if word.starts_with('-') {
+        return;
+    }
+    if std::env::args_os().any(|word| word == "--cron") {
+        warn(
+            "put the whole schedule into one pair of quotes, as in: --cron '0 3 1 * * Europe/Berlin' -- PROGRAM",
+        );
+    } else {
         warn("write -- before the program, as in: redlock run NAME -- PROGRAM");
     }
 }

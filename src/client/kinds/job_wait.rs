@@ -1,7 +1,8 @@
 //! Ends the wait of a periodic job that is blocked. Its scheduler starts a call in each period, so without an
 //! end, the calls behind a hung run would pile up in silence, and then all run.
 //!
-//! A run of the call's own slot does not block it: if that run fails, the call takes over, however late.
+//! A run of the call's own slot does not block it. If that run fails, however late, the call gets new time to
+//! take over.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,19 +27,25 @@ const POLL: Duration = Duration::from_secs(1);
 
 pub(crate) struct WaitLimit {
     job: String,
-    /// The next scheduled time, since 1970.
-    warns_at: Duration,
-    /// The third one.
-    ends_at: Duration,
+    times: ScheduledTimes,
     /// Set by the command, which has no log.
     print_warning: Option<fn(&str)>,
+    called_at: Instant,
     /// Outlives the algorithm, which starts again after a sleep of the caller. Locked only for one access.
     progress: Mutex<Progress>,
 }
 
+/// The time of a slot and two later ones, since 1970.
+pub(crate) struct ScheduledTimes {
+    pub(crate) own: Duration,
+    pub(crate) next: Duration,
+    pub(crate) third: Duration,
+}
+
+#[derive(Default)]
 struct Progress {
-    /// When the call began, or has last seen a run of its own slot.
-    blocked_since: Instant,
+    /// When the call has last seen a run of its own slot.
+    own_run_seen_at: Option<Instant>,
     has_warned: bool,
 }
 
@@ -55,12 +62,11 @@ enum Obstacle {
 impl WaitLimit {
     pub(crate) fn new(
         job: String,
-        (warns_at, ends_at): (Duration, Duration),
+        times: ScheduledTimes,
         print_warning: Option<fn(&str)>,
         now: Instant,
     ) -> Self {
-        let progress = Mutex::new(Progress { blocked_since: now, has_warned: false });
-        WaitLimit { job, warns_at, ends_at, print_warning, progress }
+        WaitLimit { job, times, print_warning, called_at: now, progress: Mutex::default() }
     }
 
     /// Completes when the call must give up, with its error. `shared` is the lock that all slots share, and
@@ -72,25 +78,29 @@ impl WaitLimit {
         has_slot: &AtomicBool,
     ) -> AcquireError {
         let clock = &*call.request.client.context.clock;
-        sleep_within(clock, Duration::ZERO..self.warns_at).await;
+        let ScheduledTimes { own, next, third } = self.times;
+        sleep_within(clock, Duration::ZERO..next).await;
         loop {
-            let error = match obstacle(call, shared, has_slot.load(Ordering::Relaxed)).await {
+            let (error, after_own_run) = match obstacle(call, shared, has_slot.load(Ordering::Relaxed)).await
+            {
                 Obstacle::RunOfOwnSlot => {
-                    lock(&self.progress).blocked_since = clock.now();
-                    None
+                    lock(&self.progress).own_run_seen_at = Some(clock.now());
+                    (None, MIN_WAIT)
                 }
                 Obstacle::RunOfOtherSlot(error) => {
                     self.warn_once("another run has not ended", &error);
-                    Some(error)
+                    // A later slot has waited for the failed run, too, and was first.
+                    (Some(error), MIN_WAIT.max(third - own))
                 }
                 Obstacle::Nodes(error) => {
                     self.warn_once("the nodes give no lock", &error);
-                    Some(error)
+                    (Some(error), MIN_WAIT)
                 }
-                Obstacle::Unknown => None,
+                Obstacle::Unknown => (None, MIN_WAIT.max(third - own)),
             };
-            let min_end = lock(&self.progress).blocked_since + MIN_WAIT;
-            if wall_clock(clock) >= self.ends_at && clock.now() >= min_end {
+            let seen_at = lock(&self.progress).own_run_seen_at;
+            let min_end = seen_at.map_or(self.called_at + MIN_WAIT, |seen_at| seen_at + after_own_run);
+            if wall_clock(clock) >= third && clock.now() >= min_end {
                 return error.unwrap_or_else(|| call.no_answer());
             }
             sleep_until(clock, clock.now() + POLL).await;

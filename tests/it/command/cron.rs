@@ -6,7 +6,8 @@ use std::time::Duration;
 use harness::Cluster;
 use harness::clock::Clock;
 
-use super::{on_thread, redlock, run};
+use super::recipes::recipe;
+use super::{bash, on_thread, redlock, run};
 
 const SHOW: [&str; 4] = ["--", "sh", "-c", "printf '%s %s' $REDLOCK_SLOT $REDLOCK_DATE"];
 
@@ -89,11 +90,26 @@ async fn only_utc_works_without_tzdata() {
 }
 
 #[tokio::test]
-async fn inner_command_neither_warns_of_the_date_nor_passes_it_on() {
+async fn inner_lock_passes_the_date_on_without_a_warning() {
     let cluster = Cluster::start(1).await;
     let inner = redlock(&cluster);
     let inner: Vec<_> =
         [inner.get_program()].into_iter().chain(inner.get_args()).flat_map(|it| it.to_str()).collect();
     let line = [&["once", "a", "--cron", "@daily UTC", "--"][..], &inner, &["run", "b"], &SHOW].concat();
-    assert_eq!(run_at(&cluster, "2027-01-01T00:00:00", &line).await, (" ".to_owned(), String::new()));
+    assert_eq!(
+        run_at(&cluster, "2027-01-01T00:00:00", &line).await,
+        ("2027-01-01 ".to_owned(), String::new())
+    );
+}
+
+/// As the manual advises.
+#[tokio::test]
+async fn named_slot_reruns_an_earlier_time() {
+    let cluster = Cluster::start(1).await;
+    run_at(&cluster, "2027-01-01T02:00:00", &["once", "invoices", "--cron", "0 2 1 * * UTC", "--", "true"])
+        .await;
+    let rerun = recipe("redlock once invoices --slot").replace("/srv/invoices", "printenv REDLOCK_DATE");
+    assert_eq!(bash(&cluster, &rerun).await.1, "");
+    run(&cluster, &["release", "once:invoices:2027-01-01T02:00:00Z", "--yes"]).await;
+    assert_eq!(bash(&cluster, &rerun).await.1, "2027-01-01\n");
 }

@@ -12,13 +12,13 @@ use harness::clock::Clock;
 use harness::process::Directory;
 use harness::proxy::{Direction, Proxy};
 use harness::sentinels::Watched;
-use harness::{Cluster, PROMPT, Server, over, promptly, soon, until};
+use harness::{Cluster, PROMPT, Server, promptly, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 
 use super::recipes::recipe;
-use crate::common::{HOUR, connected, reserved_mutex, secs};
+use crate::common::{HOUR, reserved_mutex, secs};
 
 const STILL_WAITS: &str = "still waits, because";
 
@@ -433,14 +433,14 @@ async fn extra_lengthy_job_waits_out_a_master_that_is_demoted_for_longer_than_it
 #[tokio::test]
 async fn demoted_master_starts_no_program_without_a_lock() {
     let server = Server::start().await;
-    let _held = connected(over([server.address()])).await.mutex("a").acquire().await.expect("free");
-    let mut waiter = start(&server.address(), "run a --wait 4s --if-unreachable run -v");
-    waiter.says("held by").await;
+    // The waiter sees no holder, and would run its program in an outage.
+    server.type_in::<()>("CONFIG SET min-replicas-to-write 1").await;
+    let mut waiter = start(&server.address(), "run a --wait 5s --if-unreachable run -v");
+    waiter.says("a: free").await;
     server.type_in::<()>("REPLICAOF 127.0.0.1 1").await;
     let late = start(&server.address(), "run b --wait 2s --if-unreachable run");
     late.end().await.assert_gave_up("replica");
-    let ended = waiter.end().await;
-    assert!(ended.output.is_empty() && ended.code != 0, "{ended:?}");
+    waiter.end().await.assert_gave_up("a replica is no outage");
 }
 
 #[tokio::test]

@@ -73,6 +73,7 @@ async fn wrong_command_line_gets_advice_for_its_mistake() {
             "--max-time",
         ),
         ("list --namespace=a", "REDLOCK_NAMESPACE", "unexpected"),
+        ("once a --cron @daily UTC -- true", "one pair of quotes", "before the program"),
         ("once a --every 1h30m -- true", "write 90m for 1h30m", "before the program"),
         ("once a --every 2h --remember 1h -- true", "cannot be used with '--remember", "before the program"),
         ("once a --slot 1 --remember 999ms -- true", "'--remember <TIME>': must be at least 1s", "every"),

@@ -199,3 +199,22 @@ async fn waiter_outwaits_a_run_of_its_own_slot_and_a_short_outage_and_takes_over
     let (waited, ()) = tokio::join!(job(&waiter).run(async |_| ()), faults);
     assert_eq!(waited.expect("it takes over"), Once::Ran(()));
 }
+
+/// The later slot has waited longer for the lock that all slots share.
+#[tokio::test(start_paused = true)]
+async fn waiter_takes_over_a_late_failure_after_the_run_of_a_later_slot() {
+    let nodes = memory_nodes(3);
+    tokio::spawn(import(&nodes, "a").run(async |_| {
+        sleep(10 * MINUTE).await;
+        Err::<(), ()>(())
+    }));
+    sleep(ms(100)).await;
+    let later = async {
+        sleep(9 * MINUTE).await;
+        import(&nodes, "c").run(|_| sleep(2 * MINUTE)).await
+    };
+    let begin = Instant::now();
+    let (waited, later) =
+        tokio::join!(import(&nodes, "b").run(async |_| Ok::<_, ()>(begin.elapsed().as_secs())), later);
+    assert!(matches!((&waited, later), (Ok(Once::Ran(Ok(719..725))), Ok(Once::Ran(())))), "{waited:?}");
+}

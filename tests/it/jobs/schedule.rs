@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use harness::{Cluster, memory_nodes, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{AcquireError, LockHandle, Once, OnceJob, Period, Redlock, Skipped};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -321,7 +322,33 @@ async fn schedule_asks_again_while_a_silent_node_could_vouch() {
     assert_eq!(machines.runs_at(30).await, []);
     machines.nodes.start(1);
     let runs = machines.runs_at(50).await;
-    assert!(matches!(runs[..], [(0, 30..40)]), "{runs:?}");
+    assert!(matches!(runs[..], [(0, 30..50)]), "{runs:?}");
+}
+
+/// After an outage, the job can be done and flushed before the record of its schedule is renewed.
+/// Guarantee: One run of a job
+#[tokio::test(start_paused = true)]
+async fn late_renewal_does_not_vouch_for_a_period_that_is_done() {
+    for outage in 20..26 {
+        let (machines, is_done) = (Machines::new().await, Arc::new(Notify::new()));
+        let tell = is_done.clone();
+        let task = machines.start(machines.job(), move |_, _| {
+            tell.notify_one();
+            std::future::ready(Ok(()))
+        });
+        is_done.notified().await;
+        sleep(secs(50)).await;
+        (0..3).for_each(|node| machines.nodes.stop(node));
+        machines.runs_at(60 + outage).await;
+        machines.nodes.heal();
+        is_done.notified().await;
+        sleep(ms(100)).await;
+        (0..3).for_each(|node| machines.nodes.flush(node));
+        sleep(secs(10)).await;
+        task.abort();
+        machines.start(machines.job(), async |_, _| Ok(()));
+        assert_eq!(machines.runs_at(119).await.len(), 2, "{outage}");
+    }
 }
 
 /// Another machine may have succeeded before the flush.

@@ -28,7 +28,7 @@ async fn report_each_minute(redlock: &Redlock) -> Result<(), AcquireError> {
 
 async fn report(redlock: &Redlock, period: Period) -> Result<(), Error> {
     redlock.mutex("ledger").run(async |_lock| {
-        println!("reporting the minute from {}", period.number());
+        println!("reporting for the Unix time {}", period.number());
         Ok(())
     }).await? // `?` is for the lock. The result of the work is returned.
 }
