@@ -378,7 +378,7 @@ impl Schedule {
             Err(RunError::Acquire(error @ (AcquireError::Closed | AcquireError::Settings(_)))) => {
                 return Err(error);
             }
-            // A lasting refusal at the start is for `keep_registered` to report.
+            // Also a refusal: only `keep_registered` ends the schedule for that.
             Err(RunError::Acquire(error)) if !error.is_held() => {
                 warn!(job = %printable(&self.job.name), %error, "scheduled job could not start");
             }
@@ -399,7 +399,6 @@ impl Schedule {
                 let is_uncertain = || self.has_begun_before_call(&period) || self.is_done(&period);
                 let pause = match self.registration.renew(&period, is_uncertain).await {
                     Ok(()) => Duration::MAX,
-
                     Err(Some(refusal)) if !self.registration.was_accepted() => return refusal,
                     Err(_) => backoff.take(),
                 };

@@ -57,12 +57,12 @@ impl SlotSetting {
                 }
                 Ok(slot.clone())
             }
-            SlotSetting::Periodic(timetable) => {
-                if let &Timetable::Every(length) = timetable {
-                    check_time("every", length, "")?;
-                }
+            SlotSetting::Periodic(timetable @ Timetable::Every(length)) => {
+                check_time("every", *length, "")?;
                 Ok(Slot::Period(timetable.slot_at(now)))
             }
+            #[cfg(feature = "cron")]
+            SlotSetting::Periodic(timetable) => Ok(Slot::Period(timetable.slot_at(now))),
             SlotSetting::Unset => Err(SettingsError::new(
                 "every",
                 format_args!("not set"),

@@ -67,7 +67,7 @@ impl NodeLog {
                 warn!(node, reason, "node is not connected");
             }
             (_, ConnectionState::Unfit(reason) | ConnectionState::Replica(reason)) => {
-                error!(node, reason, "node can never vote")
+                error!(node, reason, "node can never vote");
             }
             (_, ConnectionState::Connecting(_)) => {}
         }

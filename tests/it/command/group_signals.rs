@@ -57,7 +57,7 @@ async fn job_that_answers_an_outside_signal_with_kill_0_is_not_recorded() {
     let script = "trap : TERM; sh -c ': >worker; read _'; kill 0; exit 0";
     let mut holder = start(&cluster, JOB, "sh", script).await;
     with_late_watchdog(&mut holder, async |it| {
-        kill_process_group(it.watchdog(), Signal::TERM).expect("it runs")
+        kill_process_group(it.watchdog(), Signal::TERM).expect("it runs");
     })
     .await;
     assert_eq!(result(&cluster, &mut holder).await, (Some(124), false));
