@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::{join, join_all};
-use harness::{FOREIGN, Server, promptly, soon};
+use harness::{FOREIGN, Server, promptly, soon, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{next_message, output_of};
@@ -34,10 +34,12 @@ async fn extra_lengthy_wait_for_a_new_server_is_explained_only_to_a_person() {
         "once e --every 1h -- echo ran",
     ];
     let explained = [("run f -v -- true", false), ("run g -- true", true), ("status", true), ("list", true)];
-    let (silent_ends, explained_ends) = tokio::join!(
-        join_all(silent.map(|arguments| typed(&server, arguments, false))),
-        join_all(explained.map(|(arguments, on_terminal)| typed(&server, arguments, on_terminal))),
-    );
+    let (silent_ends, explained_ends) =
+        tokio::join!(join_all(silent.map(|arguments| typed(&server, arguments, false))), async {
+            // `status` only reads. If it came first, its wait would end before that of the ledger.
+            until("the ledger begins", async || server.type_in("EXISTS redlock#held").await).await;
+            join_all(explained.map(|(arguments, on_terminal)| typed(&server, arguments, on_terminal))).await
+        },);
     assert_eq!(silent_ends, vec![(Some(0), "ran\n".to_owned()); silent.len()]);
     for (code, text) in explained_ends {
         assert_eq!(
