@@ -243,7 +243,7 @@ impl Caller<'_> {
         sleep(RECOVERED.saturating_sub(self.process.elapsed())).await;
         let result = self.call(ms(10), None, Duration::MAX).await.expect("not cancelled");
         match result {
-            Err(RunError::Acquire(AcquireError::RunUnknown { unknown_until: Some(_), .. }))
+            Err(RunError::Acquire(AcquireError::RunUnknown { without_quorum: Duration::ZERO, .. }))
                 if self.ledger.has_evicted() => {}
             result => _ = result.expect("Failed nodes: the lock works after the faults"),
         }
