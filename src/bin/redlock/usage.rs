@@ -38,7 +38,7 @@ pub(crate) fn print(error: &clap::Error) {
     }
     if std::env::args_os().any(|word| word == "--cron") {
         warn(
-            "put the whole schedule into one pair of quotes, as in: --cron '0 3 1 * * Europe/Berlin' -- PROGRAM",
+            "put the whole schedule into one pair of quotes, and write -- before the program, as in: --cron '@daily UTC' -- PROGRAM",
         );
     } else {
         warn("write -- before the program, as in: redlock run NAME -- PROGRAM");

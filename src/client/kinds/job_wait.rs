@@ -4,7 +4,6 @@
 //! A run of the call's own slot does not block it. If that run fails, however late, the call gets new time to
 //! take over.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -17,9 +16,9 @@ use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, Usage};
 use crate::system::clock::{sleep_until, sleep_within, wall_clock};
-use crate::system::sync::lock;
 
-/// Even with a short period, a call outwaits a dead holder and a restart.
+/// Even with a short period, a call outwaits a dead holder and a restart. This time begins again after a sleep of
+/// the caller, which says nothing about the nodes.
 const MIN_WAIT: Duration = Duration::from_secs(30);
 
 /// How often a call that is overdue looks at what it waits for.
@@ -30,9 +29,8 @@ pub(crate) struct WaitLimit {
     times: ScheduledTimes,
     /// Set by the command, which has no log.
     print_warning: Option<fn(&str)>,
-    called_at: Instant,
-    /// Outlives the algorithm, which starts again after a sleep of the caller. Locked only for one access.
-    progress: Mutex<Progress>,
+    /// Outlives the algorithm, which starts again after a sleep of the caller.
+    has_warned: AtomicBool,
 }
 
 /// The time of a slot and two later ones, since 1970.
@@ -40,13 +38,6 @@ pub(crate) struct ScheduledTimes {
     pub(crate) own: Duration,
     pub(crate) next: Duration,
     pub(crate) third: Duration,
-}
-
-#[derive(Default)]
-struct Progress {
-    /// When the call has last seen a run of its own slot.
-    own_run_seen_at: Option<Instant>,
-    has_warned: bool,
 }
 
 /// What a call waits for.
@@ -60,13 +51,8 @@ enum Obstacle {
 }
 
 impl WaitLimit {
-    pub(crate) fn new(
-        job: String,
-        times: ScheduledTimes,
-        print_warning: Option<fn(&str)>,
-        now: Instant,
-    ) -> Self {
-        WaitLimit { job, times, print_warning, called_at: now, progress: Mutex::default() }
+    pub(crate) fn new(job: String, times: ScheduledTimes, print_warning: Option<fn(&str)>) -> Self {
+        WaitLimit { job, times, print_warning, has_warned: AtomicBool::new(false) }
     }
 
     /// Completes when the call must give up, with its error. `shared` is the lock that all slots share, and
@@ -79,27 +65,29 @@ impl WaitLimit {
     ) -> AcquireError {
         let clock = &*call.request.client.context.clock;
         let ScheduledTimes { own, next, third } = self.times;
+        let mut min_end = clock.now() + MIN_WAIT;
+        // If the run of its slot fails, a later slot can go first. Until this time, the call outwaits that, too.
+        let mut takeover_end = Instant::default();
         sleep_within(clock, Duration::ZERO..next).await;
         loop {
-            let (error, after_own_run) = match obstacle(call, shared, has_slot.load(Ordering::Relaxed)).await
-            {
+            let error = match obstacle(call, shared, has_slot.load(Ordering::Relaxed)).await {
                 Obstacle::RunOfOwnSlot => {
-                    lock(&self.progress).own_run_seen_at = Some(clock.now());
-                    (None, MIN_WAIT)
+                    (min_end, takeover_end) = (clock.now() + MIN_WAIT, clock.now() + (third - own));
+                    None
                 }
                 Obstacle::RunOfOtherSlot(error) => {
                     self.warn_once("another run has not ended", &error);
-                    // A later slot has waited for the failed run, too, and was first.
-                    (Some(error), MIN_WAIT.max(third - own))
+                    if clock.now() < takeover_end {
+                        min_end = clock.now() + MIN_WAIT;
+                    }
+                    Some(error)
                 }
                 Obstacle::Nodes(error) => {
                     self.warn_once("the nodes give no lock", &error);
-                    (Some(error), MIN_WAIT)
+                    Some(error)
                 }
-                Obstacle::Unknown => (None, MIN_WAIT.max(third - own)),
+                Obstacle::Unknown => None,
             };
-            let seen_at = lock(&self.progress).own_run_seen_at;
-            let min_end = seen_at.map_or(self.called_at + MIN_WAIT, |seen_at| seen_at + after_own_run);
             if wall_clock(clock) >= third && clock.now() >= min_end {
                 return error.unwrap_or_else(|| call.no_answer());
             }
@@ -108,7 +96,7 @@ impl WaitLimit {
     }
 
     fn warn_once(&self, reason: &str, error: &AcquireError) {
-        if std::mem::replace(&mut lock(&self.progress).has_warned, true) {
+        if self.has_warned.swap(true, Ordering::Relaxed) {
             return;
         }
         let job = printable(&self.job);

@@ -200,7 +200,8 @@ async fn waiter_outwaits_a_run_of_its_own_slot_and_a_short_outage_and_takes_over
     assert_eq!(waited.expect("it takes over"), Once::Ran(()));
 }
 
-/// The later slot has waited longer for the lock that all slots share.
+/// The later slot has waited longer for the lock that all slots share. During its run, the waiter has a
+/// short outage.
 #[tokio::test(start_paused = true)]
 async fn waiter_takes_over_a_late_failure_after_the_run_of_a_later_slot() {
     let nodes = memory_nodes(3);
@@ -214,7 +215,38 @@ async fn waiter_takes_over_a_late_failure_after_the_run_of_a_later_slot() {
         import(&nodes, "c").run(|_| sleep(2 * MINUTE)).await
     };
     let begin = Instant::now();
-    let (waited, later) =
-        tokio::join!(import(&nodes, "b").run(async |_| Ok::<_, ()>(begin.elapsed().as_secs())), later);
+    let waiter = nodes.redlock();
+    let outage = async {
+        sleep(11 * MINUTE).await;
+        nodes.partition(&waiter, 0..3, Partition::CommandsLost);
+        sleep(secs(15)).await;
+        nodes.heal();
+    };
+    let (waited, later, ()) = tokio::join!(
+        waiter
+            .once("import")
+            .every(MINUTE)
+            .no_overlap()
+            .wait()
+            .run(async |_| Ok::<_, ()>(begin.elapsed().as_secs())),
+        later,
+        outage
+    );
     assert!(matches!((&waited, later), (Ok(Once::Ran(Ok(719..725))), Ok(Once::Ran(())))), "{waited:?}");
+}
+
+/// It has seen neither an outage nor another run.
+#[tokio::test(start_paused = true)]
+async fn waiter_that_is_not_polled_until_after_the_third_time_still_takes_over() {
+    let nodes = memory_nodes(3);
+    (0..3).for_each(|node| nodes.delay(node, ms(10)));
+    tokio::spawn(import(&nodes, "a").run(async |_| {
+        sleep(4 * MINUTE).await;
+        Err::<(), ()>(())
+    }));
+    sleep(ms(100)).await;
+    let mut waiter = pin!(import(&nodes, "b").run(async |_| ()));
+    assert!(timeout(secs(1), &mut waiter).await.is_err());
+    sleep(secs(TO_THIRD_TIME + 10)).await;
+    assert_eq!(waiter.await.expect("it takes over"), Once::Ran(()));
 }
