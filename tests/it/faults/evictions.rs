@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use harness::age::NAMESPACE;
 use harness::{PROMPT, SHORT_TTL, Server, promptly, until};
 use redlock_quorum::{
@@ -276,7 +276,8 @@ async fn lengthy_evicted_ledger_refuses_jobs_until_bootstrap() {
     // The new process has evicted nothing, and never will.
     server.type_in::<()>("SAVE").await;
     server.restart_with_its_data(&["--maxmemory-policy", "noeviction"]).await;
-    all_vote(&redlock).await;
+    // The wait of each client begins when it connects again.
+    join(all_vote(&redlock), all_vote(&observer)).await;
     assert_unknown(&job).await;
     let diagnosis = observer.diagnose().await;
     assert!(diagnosis.voting() == 1 && diagnosis.to_string().contains("not clean"), "{diagnosis}");
