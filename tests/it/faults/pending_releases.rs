@@ -215,8 +215,12 @@ async fn many_refused_releases_are_repeated_at_a_limited_rate() {
         let count = line.split(',').find_map(|part| part.strip_prefix("rejected_calls="));
         count.and_then(|count| count.parse().ok()).unwrap_or(0)
     };
-    // Each release is first sent with the wait list, and then without it.
-    until("two refusals of each release", async || refusals().await >= 4_000).await;
+    // A release that is sent before the first refusal has the wait list, and follows once more without it.
+    until("the end of the first refusals", async || {
+        let count = refusals().await;
+        count >= 2_000 && refusals().await == count
+    })
+    .await;
     let (start, before) = (Instant::now(), refusals().await);
     // If all releases were repeated after each node timeout, there would be 20 000 calls.
     tokio::time::sleep(node_timeout * 10).await;
