@@ -7,8 +7,10 @@
 //!    list, and notifies it. The reservation denies all other attempts, and expires after the waiter's
 //!    *window*.
 //! 3. The waiter makes an ordinary attempt [in turn](super::wire::Usage::InTurn), with a new value. The node
-//!    deletes the reservation in the same step. If the key is free instead, and another client is first, the
-//!    node reserves the key for that client.
+//!    deletes the reservation in the same step. If the key is free instead, the attempt takes it, unless the
+//!    list has an older ticket. Then the node reserves the key for that client.
+//! 4. Each poll removes the waiters that have not polled for [`MAX_SILENCE`]. A free lock would otherwise be
+//!    reserved for each of them in turn. One that lives rejoins with its ticket.
 //!
 //! If the nodes had different orders, they would split their votes. So all clients read their tickets from
 //! one [`TicketClock`]. A client with a minority rolls it back without a reservation for the next waiter, and
@@ -20,10 +22,13 @@
 use std::time::Duration;
 
 use super::time::Instant;
-use super::wire::{NodeIndex, Value, Waiter};
+use super::wire::{NodeIndex, Place, Value, Waiter};
 
 /// Precedes the waiter in the value of a reservation. Part of the data format.
 const PREFIX: &[u8] = b"00000000000000000000000000000000:next waiter:";
+
+/// Twice the longest time between two polls. `enqueue.lua` has the same number.
+pub const MAX_SILENCE: Duration = Duration::from_secs(2);
 
 /// The window of a waiter that is next to the nodes.
 const MIN_WINDOW: Duration = Duration::from_millis(100);
@@ -50,7 +55,7 @@ pub fn window_for(round_trip: Duration) -> Duration {
     MIN_WINDOW + round_trip * 2
 }
 
-/// The place of a waiter in a wait list. Part of the data format: `enqueue.lua` has the layout.
+/// The place of a waiter in a wait list. Part of the data format: `score.lua` has the layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Score {
     micros: u64,
@@ -63,8 +68,10 @@ impl Score {
         Score { micros: since, reserves: false }
     }
 
-    pub fn for_reservation(ticket: u64, window: Duration) -> Self {
-        Score { micros: ticket & !SCORE_FLAGS | window_steps(window), reserves: true }
+    /// `time` is that of the node.
+    pub fn for_reservation(place: Place, time: Instant) -> Self {
+        let ticket = place.ticket.unwrap_or((time - place.waited).as_nanos() / 1_000);
+        Score { micros: ticket & !SCORE_FLAGS | window_steps(place.window), reserves: true }
     }
 
     /// Returns `None` if the waiter gets no reservation.
@@ -140,11 +147,14 @@ mod tests {
 
     #[test]
     fn score_keeps_the_window_and_the_order_of_tickets() {
-        let window = |millis| Score::for_reservation(1_000_077, Duration::from_millis(millis)).window();
+        let score = |ticket, window| {
+            Score::for_reservation(Place { ticket: Some(ticket), window, ..Place::default() }, Instant::NEVER)
+        };
+        let window = |millis| score(1_000_077, Duration::from_millis(millis)).window();
         assert_eq!(
             [100, 900, 60_000].map(window),
             [128, 928, 2_016].map(|ms| Some(Duration::from_millis(ms)))
         );
-        assert!(Score::for_reservation(1_000, Duration::MAX) < Score::for_reservation(1_128, MIN_WINDOW));
+        assert!(score(1_000, Duration::MAX) < score(1_128, MIN_WINDOW));
     }
 }

@@ -121,7 +121,8 @@ pub(super) async fn claim(
     deadline: AcquireDeadline,
     position: Position<SharedCause>,
 ) -> Result<WonLock, AcquireError> {
-    let turn = Turn { waits_since: call.begin_turn(&position), position, is_held: false, polls_from: None };
+    let turn =
+        Turn { waits_since: call.begin_turn(&position), position, is_held: false, waits: Waiting::InQueue };
     turn.claim(&call.request, lock, deadline, Some(call)).await
 }
 
@@ -131,8 +132,16 @@ pub(super) struct Turn {
     pub(super) waits_since: Instant,
     /// An attempt would fail, so the claim begins by joining the wait lists.
     pub(super) is_held: bool,
-    /// Set for a permit, which has no queue on the nodes. See [`Claim::polling_from`].
-    pub(super) polls_from: Option<Instant>,
+    pub(super) waits: Waiting,
+}
+
+/// How a claim waits at the nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Waiting {
+    /// With a ticket, for a reservation.
+    InQueue,
+    /// For one permit of a semaphore, which has no queue. See [`Claim::polling_from`].
+    ForPermit { polls_from: Instant },
 }
 
 impl Turn {
@@ -163,9 +172,11 @@ impl Turn {
         // In a block, so that the future does not contain the claim.
         let active = {
             let mut claim = Claim::new(key.clone(), signature.clone(), config.clone(), deadline);
-            claim = match self.polls_from {
-                Some(origin) => claim.polling_from(origin),
-                None => claim.queueing(*sync::lock(&client.context.ticket_clock), turns.round_trip()),
+            claim = match self.waits {
+                Waiting::ForPermit { polls_from } => claim.polling_from(polls_from),
+                Waiting::InQueue => {
+                    claim.queueing(*sync::lock(&client.context.ticket_clock), turns.round_trip())
+                }
             };
             claim = claim.waiting_since(turns.after_last_turn(self.waits_since));
             if let Some(at_least) = yield_time {
@@ -196,7 +207,7 @@ impl Turn {
         if let Some(yielded_for) = yield_time {
             won.record_yield(yielded_for);
         }
-        if self.polls_from.is_none() && !deadline.is_once() {
+        if self.waits == Waiting::InQueue && !deadline.is_once() {
             won.record_win(self.waits_since);
         }
         won.begin_hold(group);

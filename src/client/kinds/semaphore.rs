@@ -21,7 +21,7 @@ use crate::client::call::Call;
 use crate::client::cause::Cause;
 use crate::client::claim::CheckedLock;
 use crate::client::claim::won::WonLock;
-use crate::client::kinds::mutex::{Turn, claim, enter_if_free, wait_for_cause};
+use crate::client::kinds::mutex::{Turn, Waiting, claim, enter_if_free, wait_for_cause};
 use crate::client::lanes::PermitClaims;
 use crate::client::queue::Position;
 use crate::client::request::LockRequest;
@@ -274,17 +274,18 @@ impl PermitClaims {
 
     /// The claim serves several calls, so it has no deadline.
     fn start(&self, request: &Arc<LockRequest>, index: usize, waits_since: Instant, is_held: bool) {
-        let (request, permit, polls_from) = (request.clone(), self.permits[index].clone(), Some(self.began));
+        let (request, permit) = (request.clone(), self.permits[index].clone());
+        let waits = Waiting::ForPermit { polls_from: self.began };
         let claim = async move {
             let client = &request.client;
             let turn = match client.locks.try_enter(&permit.key) {
-                Some(position) => Turn { position, waits_since, is_held, polls_from },
+                Some(position) => Turn { position, waits_since, is_held, waits },
                 // A caller of this client holds the permit, and hands it over.
                 None => {
                     let mut position =
                         client.locks.join(&permit.key, client.claims.next_number(), request.now());
                     position.wait_for_turn(usize::MAX).await.expect("there is no limit");
-                    Turn { position, waits_since, is_held: false, polls_from }
+                    Turn { position, waits_since, is_held: false, waits }
                 }
             };
             turn.claim(&request, &permit, AcquireDeadline::Until(Instant::NEVER), None).await

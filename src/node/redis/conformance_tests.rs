@@ -32,7 +32,7 @@ use crate::protocol::store::{LONGEST_LIST, Messenger, Precision, Store, WAIT_LIS
 use crate::protocol::time::{Drift, Instant, Ttl};
 use crate::protocol::voter::settings::{RestartProtection, VoterSettings};
 use crate::protocol::wire::{
-    Answer, Command, Intent, Key, KeyState, LeaseId, MarkerReport, NodeAnswer, NodeIndex, NotifyNext,
+    Answer, Command, Intent, Key, KeyState, LeaseId, MarkerReport, NodeAnswer, NodeIndex, NotifyNext, Place,
     Proclamation, QueueReport, Refusal, Signature, Unknown, Usage, Value, Waiter,
 };
 use crate::tests::random;
@@ -342,13 +342,18 @@ fn attempts_at_once() -> impl Strategy<Value = Vec<TraceStep>> {
 /// Two clients queue for one lock, beside a reader and waiters that are only notified.
 fn queue() -> impl Strategy<Value = Vec<TraceStep>> {
     (key(), our_value()).prop_flat_map(|(key, value)| {
-        let (lock, in_turn) = (|| Just(key.clone()), || Just(key.with(Usage::InTurn)));
+        let lock = || Just(key.clone());
+        let place = || {
+            (0..4u64, select(vec![1, 33, 9_000])).prop_map(|(ticket, millis)| Place {
+                waited: Duration::ZERO,
+                ticket: Some(ticket * 100),
+                window: Duration::from_millis(millis),
+            })
+        };
+        let in_turn = || (lock(), place()).prop_map(|(key, place)| key.with(Usage::InTurn(place)));
         let (value, linger, retry_for) = (|| Just(value.clone()), Ttl::ZERO, Duration::ZERO);
         let command = prop_oneof![
-            8 => (lock(), 0..4u64, select(vec![1, 33, 9_000])).prop_map(|(key, ticket, millis)| {
-                let (ticket, window) = (Some(ticket * 100), Duration::from_millis(millis));
-                Command::Enqueue { key, waited: Duration::ZERO, ticket, window }
-            }),
+            8 => (lock(), place()).prop_map(|(key, place)| Command::Enqueue { key, place }),
             4 => (in_turn(), value(), ttl()).prop_map(|(key, value, ttl)| Command::Acquire { key, value, ttl }),
             3 => (in_turn(), value(), ttl(), fence(), shared_config())
                 .prop_map(|(key, value, ttl, fence, shared_config)| Command::Propose { key, value, ttl, fence, shared_config }),
@@ -362,6 +367,7 @@ fn queue() -> impl Strategy<Value = Vec<TraceStep>> {
             12 => (any::<bool>(), command).prop_map(|(in_full, command)| TraceStep::Act(Act::Ask { in_full, command })),
             1 => lock().prop_map(|key| TraceStep::Act(Act::Evict { key })),
             1 => (lock(), 0..=1u64).prop_map(|(key, later)| TraceStep::WaitForTheEnd { key, earlier: 0, later }),
+            2 => select(vec![1_000, 2_000, 2_001]).prop_map(|millis| TraceStep::Wait { millis }),
         ];
         vec(step, 1..20)
     })

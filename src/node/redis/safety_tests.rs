@@ -32,7 +32,7 @@ use crate::protocol::voter::facts::Promotion;
 use crate::protocol::voter::messages::{Greeting, Input};
 use crate::protocol::voter::settings::{RestartProtection, VoterSettings};
 use crate::protocol::wire::{
-    Answer, Command, Intent, Key, NodeAnswer, NodeIndex, NotifyNext, Unknown, Usage, Value, Waiter,
+    Answer, Command, Intent, Key, NodeAnswer, NodeIndex, NotifyNext, Place, Unknown, Usage, Value, Waiter,
 };
 use crate::system::clock::{Clock, SystemClock};
 use crate::system::sync::lock;
@@ -308,7 +308,7 @@ async fn refused_batch_is_not_repeated_after_its_releases() {
 #[tokio::test(start_paused = true)]
 async fn refused_attempt_in_turn_is_repeated_only_before_its_release() {
     let mut in_turn = acquire("a");
-    *in_turn.key_mut() = key("a").with(Usage::InTurn);
+    *in_turn.key_mut() = key("a").with(Usage::InTurn(Place::default()));
     for (releases, repeated) in [(&[][..], 1), (&[release("a", NotifyNext::No)], 0)] {
         let mut rig = Rig::new();
         rig.send(std::slice::from_ref(&in_turn)).await;

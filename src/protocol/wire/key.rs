@@ -4,12 +4,16 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::protocol::ledger::RecordWindow;
 use crate::protocol::text::quoted;
 
 /// Separates the namespace and the resource in the name of a wait list.
 const LIST_MARK: &[u8] = b"#wait:";
+
+/// The same for the times at which its waiters have last polled.
+const POLLS_MARK: &[u8] = b"#polls:";
 
 /// The same for the largest fencing token.
 const FENCE_MARK: &[u8] = b"#fence:";
@@ -47,8 +51,9 @@ struct Name {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
     Exclusive,
-    /// By a client that is in its wait list, so that an attempt keeps the [order](crate::protocol::reservation).
-    InTurn,
+    /// By a waiter, so that its attempt keeps the [order](crate::protocol::reservation). It tells its place again,
+    /// because a release may have removed it from the wait list.
+    InTurn(Place),
     /// As one of its [readers](crate::protocol::readers).
     Shared,
     /// As a reader whose turn it is. It goes before writers that wait.
@@ -67,6 +72,17 @@ pub enum Usage {
     /// Nobody waits for a change of the key, so the server need not track it. It would remember the name
     /// until the key changes, which a missing one may never do.
     Untracked,
+}
+
+/// Where a waiter belongs in a wait list, and which [reservation](crate::protocol::reservation) it asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Place {
+    /// Without a `ticket`, the node subtracts this from its own time.
+    pub waited: Duration,
+    /// When the client began to wait, in microseconds on the clock that all clients use.
+    pub ticket: Option<u64>,
+    /// For how long the key is reserved.
+    pub window: Duration,
 }
 
 impl Key {
@@ -135,7 +151,15 @@ impl Key {
     }
 
     pub fn is_in_turn(&self) -> bool {
-        self.0.usage == Usage::InTurn
+        self.place().is_some()
+    }
+
+    /// See [`Usage::InTurn`].
+    pub fn place(&self) -> Option<Place> {
+        match self.0.usage {
+            Usage::InTurn(place) => Some(place),
+            _ => None,
+        }
     }
 
     pub fn is_admitted(&self) -> bool {
@@ -153,6 +177,11 @@ impl Key {
     /// Returns the name of the wait list, in parts: `{namespace}#wait:{resource}`.
     pub fn wait_list(&self) -> [&[u8]; 3] {
         [self.namespace(), LIST_MARK, self.resource()]
+    }
+
+    /// Returns the name of the key with the waiters' last polls, in parts: `{namespace}#polls:{resource}`.
+    pub fn last_polls(&self) -> [&[u8]; 3] {
+        [self.namespace(), POLLS_MARK, self.resource()]
     }
 
     /// Returns the name of the key with the largest fencing token, in parts: `{namespace}#fence:{resource}`.

@@ -381,7 +381,7 @@ impl Server {
     /// All keys except ledgers and markers, which stay when no lock is held.
     pub async fn keys(&self) -> Vec<String> {
         let mut keys = self.all_keys().await;
-        keys.retain(|key| !key.ends_with("#held") && !key.ends_with("#node"));
+        keys.retain(|key| !key.ends_with("#held") && !key.ends_with("#node") && !key.contains("#polls:"));
         keys
     }
 

@@ -55,7 +55,8 @@ async fn extra_lengthy_outage_that_outlasts_the_holder_runs_the_program() {
 }
 
 /// The server then shows the locks of a job, but not its record.
-const FORBID_RECORDS: &str = "ACL SETUSER default resetkeys ~redlock:* ~redlock#wait* ~redlock#held";
+const FORBID_RECORDS: &str =
+    "ACL SETUSER default resetkeys ~redlock:* ~redlock#wait* ~redlock#polls* ~redlock#held";
 
 async fn run_job(cluster: &Cluster, options: &str) -> (i32, String) {
     let line =

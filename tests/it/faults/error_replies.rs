@@ -162,7 +162,8 @@ async fn key_of_another_type_is_a_foreign_lock_and_not_deleted() {
     let redlock = connected(awaiting_all(cluster.builder())).await;
     all_vote(&redlock).await;
     type_into(&cluster.servers[..1], WRONG_TYPE.begin).await;
-    let guard = promptly(redlock.mutex("job").acquire()).await.expect("two of three nodes are sufficient");
+    let guard =
+        promptly(redlock.mutex("job").try_acquire()).await.expect("two of three nodes are sufficient");
     until_all_have_answered(&guard).await;
     assert!(
         guard.acquire_report().nodes()[0].in_words().contains(WRONG_TYPE.reason),

@@ -7,7 +7,8 @@ use redlock_quorum::{AcquireError, Once, RunError};
 
 use crate::common::{acquired, released, reserved_mutex, type_into};
 
-const FORBID_RECORDS: &str = "ACL SETUSER locks resetkeys ~redlock:* ~redlock#wait* ~redlock#held ~#held";
+const FORBID_RECORDS: &str =
+    "ACL SETUSER locks resetkeys ~redlock:* ~redlock#wait* ~redlock#polls* ~redlock#held ~#held";
 
 fn assert_record_is_refused(result: &Result<Once<()>, RunError>) {
     let Err(RunError::Acquire(AcquireError::Refused(report))) = result else { panic!("{result:?}") };

@@ -211,7 +211,8 @@ async fn invalid_setting_ends_the_schedule() {
     }
 }
 
-const WITHOUT_RECORDS: &str = "ACL SETUSER locks resetkeys ~redlock:* ~redlock#wait* ~redlock#held";
+const WITHOUT_RECORDS: &str =
+    "ACL SETUSER locks resetkeys ~redlock:* ~redlock#wait* ~redlock#polls* ~redlock#held";
 
 #[tokio::test]
 async fn refusal_at_the_start_ends_the_schedule() {

@@ -178,6 +178,126 @@ async fn silent_first_waiter_costs_at_most_a_second_and_one_that_leaves_nothing(
     }
 }
 
+/// Its reservation has lapsed, and the release has removed it from the list.
+/// Guarantee: Order of waiters
+#[tokio::test(start_paused = true)]
+async fn late_first_waiter_takes_a_lock_that_is_still_free() {
+    for (count, is_fenced) in [(1, false), (1, true), (3, false), (3, true)] {
+        let nodes = memory_nodes(count);
+        (0..count).for_each(|node| nodes.delay(node, ms(1)));
+        let [holder, first, second] = [(); 3].map(|()| nodes.redlock());
+        let order = RefCell::new(Vec::new());
+        let take_turn = async |client: &Redlock, name: &'static str, arrival, length| {
+            sleep(arrival).await;
+            let work = async || {
+                order.borrow_mut().push(name);
+                sleep(length).await;
+            };
+            let result = match is_fenced {
+                true => client.fenced_mutex("job").run(|_, _| work()).await,
+                false => client.mutex("job").run(|_| work()).await,
+            };
+            result.expect("its turn comes");
+        };
+        // All this ends before the first poll of a waiter.
+        tokio::join!(
+            take_turn(&holder, "holder", ms(0), ms(150)),
+            take_turn(&first, "first", ms(50), ms(0)),
+            take_turn(&second, "second", ms(100), ms(0)),
+            async {
+                sleep(ms(120)).await;
+                nodes.partition(&first, 0..count, Partition::CommandsHeld);
+                sleep(ms(220)).await;
+                nodes.reconnect(&first);
+            },
+        );
+        assert_eq!(order.into_inner(), ["holder", "first", "second"], "{count} nodes, {is_fenced}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_waiters_keep_no_free_lock_idle() {
+    for count in [1, 3] {
+        let nodes = memory_nodes(count);
+        (0..count).for_each(|node| nodes.delay(node, ms(1)));
+        let guard = nodes.redlock().mutex("job").acquire().await.expect("free");
+        let silent: Vec<_> = (0..20).map(|_| nodes.redlock()).collect();
+        let _silent_wait: JoinSet<_> = silent.iter().map(|client| client.mutex("job").acquire()).collect();
+        sleep(ms(20)).await;
+        let live_waits = tokio::spawn(nodes.redlock().mutex("job").acquire());
+        silent.iter().for_each(|client| nodes.partition(client, 0..count, Partition::CommandsLost));
+        sleep(ms(3_100)).await;
+        guard.release().await.expect("held until now");
+        let _guard = soon(ms(20), live_waits).await.expect("no panic").expect("its turn");
+    }
+}
+
+/// A waiter of an earlier version records no poll.
+/// Guarantee: Order of waiters
+#[tokio::test]
+async fn silent_waiter_leaves_the_list_and_rejoins_with_its_ticket() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    let guard = acquired(cluster.redlock().await.mutex("job")).await;
+    let paused = PausableClient::connect(cluster.builder()).await;
+    let first = tokio::spawn(paused.mutex("job").acquire());
+    until_queued(&cluster, 1).await;
+    let second = tokio::spawn(cluster.redlock().await.mutex("job").acquire());
+    until_queued(&cluster, 2).await;
+    server.type_in::<()>("ZADD redlock#wait:job 1 redlock#wake:earlier").await;
+    let list = async || server.type_in::<Vec<String>>("ZRANGE redlock#wait:job 0 -1").await;
+    let before = list().await;
+    paused.pause().await;
+    until_queued(&cluster, 2).await;
+    assert_eq!(list().await, [&*before[0], &*before[2]]);
+    paused.resume();
+    until("its former place", async || list().await == before).await;
+    promptly(guard.release()).await.expect("held until now");
+    drop(promptly(first).await.expect("no panic").expect("it has the oldest ticket"));
+    drop(promptly(second).await.expect("no panic").expect("it is next"));
+    until("the last polls expire", async || !server.type_in::<bool>("EXISTS redlock#polls:job").await).await;
+}
+
+/// In the empty namespace, a lock can have any key.
+#[tokio::test]
+async fn poll_keeps_the_expiry_of_a_lock_with_the_name_of_its_key() {
+    let cluster = Cluster::start(1).await;
+    cluster.servers[0].type_in::<()>("SET redlock#polls:job other").await;
+    let guard = acquired(cluster.redlock().await.mutex("job")).await;
+    let waiter = tokio::spawn(cluster.redlock().await.mutex("job").acquire());
+    until_queued(&cluster, 1).await;
+    assert_eq!(cluster.servers[0].type_in::<i64>("PTTL redlock#polls:job").await, -1);
+    promptly(guard.release()).await.expect("held until now");
+    let _guard = promptly(waiter).await.expect("no panic").expect("its turn");
+}
+
+/// Each client gets the vote of one healthy node, because its command for the other is late.
+#[tokio::test(start_paused = true)]
+async fn split_does_not_wait_for_a_hung_node() {
+    let nodes = memory_nodes(3);
+    (0..3).for_each(|node| nodes.delay(node, ms(1)));
+    let clients = [(); 2].map(|()| nodes.redlock());
+    nodes.stall(2);
+    (0..2).for_each(|index| nodes.partition(&clients[index], [index], Partition::CommandsHeld));
+    let mut turns: JoinSet<_> = clients.iter().map(|client| client.mutex("job").acquire()).collect();
+    sleep(ms(5)).await;
+    clients.iter().for_each(|client| nodes.reconnect(client));
+    let _guard = soon(ms(50), turns.join_next()).await.expect("two").expect("no panic").expect("free");
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_node_decides_beside_an_old_key() {
+    for (is_try, bound) in [(true, ms(65)), (false, ms(100))] {
+        let nodes = memory_nodes(3);
+        [1, 1, 60].into_iter().enumerate().for_each(|(node, delay)| nodes.delay(node, ms(delay)));
+        nodes.hold("job", secs(6));
+        (1..3).for_each(|node| nodes.lose_on(node, "job"));
+        let mutex = nodes.redlock().mutex("job");
+        let take = async { if is_try { mutex.try_acquire().await } else { mutex.acquire().await } };
+        let _guard = soon(bound, take).await.expect("two nodes are free");
+    }
+}
+
 #[tokio::test]
 async fn reservation_is_no_leader() {
     let cluster = Cluster::start(1).await;

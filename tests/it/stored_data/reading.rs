@@ -11,6 +11,8 @@
 //! | 6 | `#witness`, which clients no longer read |
 //! | 7 | reservations, and scores that end in `.5` |
 //! | 8 | the ledger, `#held` |
+//! | 9 | the record of a schedule |
+//! | 10 | the last polls of waiters, `#polls` |
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 

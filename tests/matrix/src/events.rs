@@ -102,9 +102,6 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
 
         // Each server stalls for 1.2 s at a time, out of phase with the others.
         (Event::Stalls, Servers::Independent { servers, .. }) => {
-            // If servers stall in turn, each hand-over takes seconds. A script ends before the five services ahead of it have had the
-            // mutex, so it only has to get the other kinds.
-            let lacking = if servers.len() > 1 { "lacking except long queue" } else { "lacking" };
             let stalls = servers.iter_mut().zip(0..).map(async |(server, number)| {
                 sleep(Duration::from_millis(500) * number).await;
                 loop {
@@ -117,7 +114,7 @@ pub(crate) async fn cause(cell: Cell, servers: &mut Servers, clients: &mut Clien
             let progress = async {
                 sleep(Duration::from_secs(3)).await;
                 clients.tell("reset").await;
-                clients.repeat(lacking, "progress during the stalls").await;
+                clients.repeat("lacking", "progress during the stalls").await;
             };
             tokio::select! {
                 _ = join_all(stalls) => unreachable!("the stalls do not end"),

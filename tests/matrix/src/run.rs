@@ -32,6 +32,9 @@ pub(crate) async fn run(cell: Cell) -> Option<String> {
     if cell.0 == Deployment::Shipped {
         clients.tell(&format!("parts {}", shipped::PARTS)).await;
     }
+    if cell.1 == Event::Stalls && servers.masters().len() > 1 {
+        clients.tell("patient scripts").await;
+    }
     clients.tell(&format!("deploy {}", servers.nodes(cell))).await;
     clients.progress("at the start").await;
     let mut readers = Readers::start(cell, &servers.nodes(cell));

@@ -22,13 +22,15 @@ fn search_for_all_mutants_succeeds_at_their_recorded_seeds() {
     assert_eq!(status("--mutant all --histories 1"), Some(0));
 }
 
-/// With this seed, the holder finds its key deleted, and stops before another client has won.
+/// With some seeds, the holder finds its key deleted, and stops before another client has won.
 #[test]
 fn mutant_that_breaks_another_rule_is_not_found() {
-    let arguments = "--mutant ReleaseWithoutComparison --histories 1 --seed 4";
     let mutant = Mutant::ReleaseWithoutComparison;
-    assert!(random(4, mutant.kinds(), Some(mutant), 400).violation.is_some());
-    assert_eq!(status(arguments), Some(1));
+    let violation = |seed| random(seed, mutant.kinds(), Some(mutant), 400).violation;
+    let seed = (0..100).find(|seed| violation(*seed).is_some_and(|it| !mutant.is_revealed_by(&it)));
+    let arguments =
+        format!("--mutant ReleaseWithoutComparison --histories 1 --seed {}", seed.expect("a seed"));
+    assert_eq!(status(&arguments), Some(1));
 }
 
 #[test]

@@ -97,6 +97,11 @@ fn evicting_a_foreign_lock() -> Small {
     Small { has_foreign_lock: true, ..evicting() }
 }
 
+/// The attempts of a waiter meet reservations, shadows and a new ledger.
+fn evicting_in_the_queue() -> Small {
+    Small { waits: true, attempts: 3, queueing: Queueing::All, length: Duration::ZERO, ..evicting() }
+}
+
 /// Timers let the callers take their locks, and so begin their jobs.
 fn evicting_a_record() -> Small {
     Small {
@@ -119,6 +124,9 @@ fn losses() -> Vec<Case> {
         case("2 clients, 1 node that evicts twice: fences, no timers, answers at once", 21_583,
             Small { sort: fenced(&[0, 1], &[]), ..evicting() }),
         case("2 clients, 1 node that evicts twice: a job, no time, answers at once", 3_062, evicting_a_record()),
+        case("2 clients, 1 node that evicts twice: a waiter in the queue, no time, answers at once", 2_697, evicting_in_the_queue()),
+        case("3 clients, 1 node that evicts: two waiters in the queue, no time, answers at once", 16_987,
+            Small { clients: 3, faults: (vec![FaultClass::Eviction], 1), ..evicting_in_the_queue() }),
     ]
 }
 
@@ -314,6 +322,7 @@ fn heavy_search_finds_planted_mistakes() {
         (Mutant::NoLookBehindVote, flushed()),
         (Mutant::LookBeforeVote, flushed()),
         (Mutant::ShadowIsIgnored, evicting()),
+        (Mutant::ConfirmationTakesAnyKey, Small { clients: 3, ..evicting_in_the_queue() }),
         (Mutant::YoungLedgerVotes, evicting_a_foreign_lock()),
         (Mutant::VerdictBeforeAnswer, evicting_a_foreign_lock()),
         (Mutant::EvictedRecordIsMissing, evicting_a_record()),

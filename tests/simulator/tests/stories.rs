@@ -23,7 +23,7 @@ use simulator::protocol::round::RoundId;
 use simulator::protocol::settings::{LockOptions, Renewal, WaitBy};
 use simulator::protocol::time::{Instant, Ttl};
 use simulator::protocol::wire::{
-    Answer, Command, Key, KeyState, LeaseId, NodeAnswer, NodeIndex, NotifyNext, QueueReport, Refusal,
+    Answer, Command, Key, KeyState, LeaseId, NodeAnswer, NodeIndex, NotifyNext, Place, QueueReport, Refusal,
     Signature, Unknown, Value, Waiter,
 };
 
@@ -428,10 +428,12 @@ fn in_words(command: &Command) -> String {
         }
         Command::JoinWaitList { waited, .. } if waited.is_zero() => "JOIN WAIT LIST".to_owned(),
         Command::JoinWaitList { waited, .. } => format!("JOIN WAIT LIST, waited {waited:?}"),
-        Command::Enqueue { ticket: Some(ticket), window, .. } => {
+        Command::Enqueue { place: Place { ticket: Some(ticket), window, .. }, .. } => {
             format!("ENQUEUE, ticket {:?}, window {window:?}", Duration::from_micros(*ticket))
         }
-        Command::Enqueue { waited, window, .. } => format!("ENQUEUE, waited {waited:?}, window {window:?}"),
+        Command::Enqueue { place: Place { waited, window, .. }, .. } => {
+            format!("ENQUEUE, waited {waited:?}, window {window:?}")
+        }
         Command::LeaveWaitList { .. } => "LEAVE WAIT LIST".to_owned(),
         Command::Inspect { .. } => "INSPECT".to_owned(),
         Command::Exists { .. } => "EXISTS".to_owned(),

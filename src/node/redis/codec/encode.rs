@@ -1,5 +1,7 @@
 //! Encodes the commands of the protocol for a server, alone or in batches.
 
+use std::time::Duration;
+
 use crate::node::redis::scripts::{
     ACQUIRE, ACQUIRE_IN_TURN, ENQUEUE, EXISTS, EXTEND, EXTEND_FENCED, INSPECT, JOIN_BATCH, JOIN_WAIT_LIST,
     LEAVE_BATCH, MARKER, PROCLAIM, PROPOSE, PROPOSE_IN_TURN, RAISE, READERS, RELEASE, RELEASE_BATCH, REMOVE,
@@ -12,10 +14,13 @@ use crate::protocol::fencing::token::{FURTHEST_AHEAD, FURTHEST_RAISED};
 use crate::protocol::reservation::window_steps;
 use crate::protocol::store::{COUNTER_TTL, WAIT_LIST_TTL};
 use crate::protocol::time::Ttl;
-use crate::protocol::wire::{Command, Intent, Key, NotifyNext, Value};
+use crate::protocol::wire::{Command, Intent, Key, NotifyNext, Place, Value};
 
-/// A flag of `enqueue.lua`.
+/// A flag of `score.lua`.
 const CANNOT_BE_NOTIFIED: u64 = 64;
+
+/// The number of arguments that [`place_arguments`] writes.
+const PLACE_ARGUMENTS: usize = 5;
 
 /// The last keys and arguments of a vote: the ledger, and what `fenced.lua` needs to check whether the server can
 /// vote.
@@ -120,11 +125,14 @@ pub(crate) fn encode(
             let has_list = lists != WaitListAccess::Forbidden;
             call_readers_script(key, None, has_list, call, ("release", value, Ttl::ZERO), out);
         }
-        Command::Acquire { key, value, ttl } if key.is_in_turn() && !channel.is_empty() => {
-            ACQUIRE_IN_TURN.call_on_list(key, call, 3, out);
+        Command::Acquire { key, value, ttl }
+            if let Some(place) = key.place()
+                && !channel.is_empty() =>
+        {
+            ACQUIRE_IN_TURN.call_on_list(key, call, 2 + PLACE_ARGUMENTS, out);
             out.number(ttl.as_millis());
             out.part(value.as_bytes());
-            out.part(channel.as_bytes());
+            place_arguments(place, lists, out);
         }
         Command::Acquire { .. }
         | Command::Extend { .. }
@@ -183,17 +191,13 @@ pub(crate) fn encode(
                 out.number(linger.as_millis());
             }
         }
-        Command::Enqueue { key, ticket, window, .. } if !channel.is_empty() => {
-            ENQUEUE.call_on_list(key, call, 5, out);
-            wait_list_arguments(command, channel, out);
-            match ticket {
-                Some(ticket) => out.number(*ticket),
-                None => out.part(b""),
-            }
-            out.number(match lists {
-                WaitListAccess::NotifiedOn(_) => window_steps(*window),
-                _ => window_steps(*window + LONGEST_SLEEP_UNNOTIFIED) + CANNOT_BE_NOTIFIED,
-            });
+        Command::Enqueue { key, place } if !channel.is_empty() => {
+            ENQUEUE.call(call, 4, PLACE_ARGUMENTS, out);
+            out.part(key.as_bytes());
+            out.parts(&key.wait_list());
+            out.parts(&key.last_polls());
+            out.parts(&key.ledger());
+            place_arguments(*place, lists, out);
         }
         Command::JoinWaitList { key, .. } if matches!(lists, WaitListAccess::NotifiedOn(_)) => {
             JOIN_WAIT_LIST.call_on_list(key, call, 3, out);
@@ -246,13 +250,30 @@ pub(crate) fn encode_record(command: &Command, out: &mut Writer<'_>) {
 
 /// Writes the three arguments of the script that joins or leaves a wait list.
 fn wait_list_arguments(command: &Command, channel: &str, out: &mut Writer<'_>) {
-    if let Command::JoinWaitList { waited, .. } | Command::Enqueue { waited, .. } = command {
-        out.part(channel.as_bytes());
-        out.number(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX));
-        out.number(WAIT_LIST_TTL.as_millis() as u64);
+    if let Command::JoinWaitList { waited, .. } = command {
+        join_arguments(*waited, channel, out);
     } else {
         ["", channel, "leave"].iter().for_each(|part| out.part(part.as_bytes()));
     }
+}
+
+fn join_arguments(waited: Duration, channel: &str, out: &mut Writer<'_>) {
+    out.part(channel.as_bytes());
+    out.number(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX));
+    out.number(WAIT_LIST_TTL.as_millis() as u64);
+}
+
+/// Writes the arguments of `enqueue.lua`, which are also those of `take_turn.lua`.
+fn place_arguments(place: Place, lists: WaitListAccess<'_>, out: &mut Writer<'_>) {
+    join_arguments(place.waited, lists.channel(), out);
+    match place.ticket {
+        Some(ticket) => out.number(ticket),
+        None => out.part(b""),
+    }
+    out.number(match lists {
+        WaitListAccess::NotifiedOn(_) => window_steps(place.window),
+        _ => window_steps(place.window + LONGEST_SLEEP_UNNOTIFIED) + CANNOT_BE_NOTIFIED,
+    });
 }
 
 /// The kind of a command that can share one call with others of the same kind. They must belong to different
@@ -354,12 +375,13 @@ pub(crate) fn encode_batch<'a>(
         }
         BatchKind::Propose { ttl, .. } => {
             // Such a proposal is never in a batch.
-            let is_in_turn = first.key().is_in_turn() && lists != WaitListAccess::Forbidden;
-            let (script, turn) = if is_in_turn { (&PROPOSE_IN_TURN, 1) } else { (&PROPOSE, 0) };
-            script.call(call, 2 * length + turn + more_keys, 3 + 2 * length + turn + more_arguments, out);
+            let place = first.key().place().filter(|_| lists != WaitListAccess::Forbidden);
+            let (script, turn) = if place.is_some() { (&PROPOSE_IN_TURN, 1) } else { (&PROPOSE, 0) };
+            let arguments = 3 + 2 * length + turn * PLACE_ARGUMENTS + more_arguments;
+            script.call(call, 2 * length + turn + more_keys, arguments, out);
             keys.clone().for_each(|key| out.part(key.as_bytes()));
             keys.for_each(|key| out.parts(&key.fence_counter()));
-            if is_in_turn {
+            if place.is_some() {
                 out.parts(&first.key().wait_list());
             }
             marker_check.keys(first.key(), out);
@@ -372,8 +394,8 @@ pub(crate) fn encode_batch<'a>(
                     out.number(fence.as_u64());
                 }
             }
-            if is_in_turn {
-                out.part(lists.channel().as_bytes());
+            if let Some(place) = place {
+                place_arguments(place, lists, out);
             }
             marker_check.arguments(ttl, out);
         }

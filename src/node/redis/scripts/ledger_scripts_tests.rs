@@ -98,7 +98,7 @@ async fn shadow_denies_whatever_an_older_client_has_put_into_its_key() {
     acquire(&server, "lock", "me").await;
     let reservation = "00000000000000000000000000000000:next waiter:rival";
     for (script, keys, arguments) in [
-        (&ACQUIRE_IN_TURN, &["lock", "list"], &[HOUR, "rival", "rival"]),
+        (&ACQUIRE_IN_TURN, &["lock", "list"], &[HOUR, "rival", "rival", "0", "3000", "", "4"][..]),
         (&READERS, &["lock", "readers"], &["acquire", "rival", HOUR]),
     ] {
         for value in [reservation, READERS_VALUE] {

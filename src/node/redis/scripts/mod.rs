@@ -109,17 +109,19 @@ macro_rules! fenced_vote {
 }
 
 pub(super) static ACQUIRE: Script = vote!("acquire.lua");
-pub(super) static ACQUIRE_IN_TURN: Script = vote!("pass_on.lua", "take_turn.lua", "acquire.lua");
+pub(super) static ACQUIRE_IN_TURN: Script = vote!("pass_on.lua", "score.lua", "take_turn.lua", "acquire.lua");
 pub(super) static EXTEND: Script = vote!("extend.lua");
 pub(super) static READERS: Script = vote!("peek.lua", "readers.lua");
 pub(super) static PROPOSE: Script = fenced_vote!("propose.lua");
-pub(super) static PROPOSE_IN_TURN: Script = fenced_vote!("pass_on.lua", "take_turn.lua", "propose.lua");
+pub(super) static PROPOSE_IN_TURN: Script =
+    fenced_vote!("pass_on.lua", "score.lua", "take_turn.lua", "propose.lua");
 pub(super) static EXTEND_FENCED: Script = fenced_vote!("extend.lua");
 pub(super) static RAISE: Script = with_ledger!(["raise.lua"], "settings.lua", "fenced.lua");
 pub(super) static RELEASE: Script = with_ledger!("pass_on.lua", "release.lua");
 pub(super) static RELEASE_BATCH: Script = with_ledger!(["pass_on.lua", "release.lua"], "release_batch.lua");
 pub(super) static JOIN_WAIT_LIST: Script = with_ledger!("peek.lua", "join_wait_list.lua");
-pub(super) static ENQUEUE: Script = with_ledger!("peek.lua", ["join_wait_list.lua"], "enqueue.lua");
+pub(super) static ENQUEUE: Script =
+    with_ledger!("peek.lua", "score.lua", ["join_wait_list.lua"], "enqueue.lua");
 pub(super) static JOIN_BATCH: Script =
     with_ledger!("peek.lua", ["join_wait_list.lua"], "wait_list_batch.lua");
 pub(super) static LEAVE_BATCH: Script = with_ledger!(["pass_on.lua", "release.lua"], "wait_list_batch.lua");

@@ -5,6 +5,6 @@ local function peek(key, last)
     return redis.call('GETRANGE', key, 0, last), left
   end
   local value, left = shadow(key)
-  return value, left or -2
+  return value and string.sub(value, 1, last + 1), left or -2
 end
 

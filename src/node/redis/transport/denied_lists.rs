@@ -54,8 +54,9 @@ impl DeniedLists {
         let (lock_reply, lock) = oneshot::channel();
         let (list_reply, list) = oneshot::channel();
         *denial = Denial::Probing { lock, list };
-        let (lock, list) = (key.as_bytes(), key.wait_list().concat());
-        Some([(empty_script(call, &[lock]), lock_reply), (empty_script(call, &[&list, lock]), list_reply)])
+        let (lock, list, polls) = (key.as_bytes(), key.wait_list().concat(), key.last_polls().concat());
+        let with_list = empty_script(call, &[&list, &polls, lock]);
+        Some([(empty_script(call, &[lock]), lock_reply), (with_list, list_reply)])
     }
 
     /// Evaluates each probe that has both replies.

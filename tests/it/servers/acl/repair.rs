@@ -173,6 +173,21 @@ async fn user_without_wait_lists_probes_once_and_leaves_no_key() {
     assert_eq!(denials(&cluster.servers[0], "shop#wait").await, 2);
 }
 
+#[tokio::test]
+async fn waiter_without_the_key_for_polls_probes_once() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    server.type_in::<()>("ACL SETUSER locks resetkeys ~redlock#* ~shop:* ~shop#held ~shop#wait:*").await;
+    let shop = async || cluster.redlock().await.namespace("shop").mutex("a");
+    let guard = acquired(shop().await).await;
+    let waiter = tokio::spawn(in_the_end(shop().await));
+    until("many polls", async || server.calls("getrange").await > 10).await;
+    released(guard).await.expect("the lock was held");
+    let _guard = promptly(waiter).await.expect("no panic");
+    // The first poll, and the probe.
+    assert_eq!(denials(server, "shop#polls").await, 2);
+}
+
 /// No script of the user may use the wait lists of `shop`. An operator adds the `later` rules after the connect.
 async fn assert_probes_once(rules: String, later: &'static str) {
     let cluster = Arc::new(server_with_scripts().await);

@@ -38,6 +38,9 @@ const SCRIPT_INTERVAL: Duration = Duration::from_secs(3);
 /// Shorter than `max_ttl`: if each new client has to wait for that long, the scripts make no progress.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// While servers stall in turn, each hand-over takes seconds, and five services are ahead of a script.
+const PATIENT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(20);
+
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn main() {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
@@ -46,6 +49,7 @@ pub(crate) async fn main() {
         generations: Vec::new(),
         operator: None,
         parts: 0,
+        script_timeout: SCRIPT_TIMEOUT,
         progress_since: Moment::now(),
         measured_since: Moment::now(),
     };
@@ -63,6 +67,7 @@ struct Process {
     operator: Option<Redlock>,
     /// The number of [parts](Lock::Part).
     parts: usize,
+    script_timeout: Duration,
     progress_since: Moment,
     measured_since: Moment,
 }
@@ -72,6 +77,7 @@ impl Process {
     async fn execute(&mut self, words: &[&str]) -> Result<String, Box<dyn Error>> {
         match *words {
             ["parts", number] => self.parts = number.parse()?,
+            ["patient", "scripts"] => self.script_timeout = PATIENT_SCRIPT_TIMEOUT,
             ["deploy", ref settings @ ..] => self.deploy(builder(settings)?),
             // Steps 1, 4 and 3 of docs/operations.md#changing-the-servers
             ["status", ref settings @ ..] => {
@@ -113,10 +119,7 @@ impl Process {
             ["lacking", ref only @ ..] => {
                 let (record, generation) = (self.load.record(), self.generations.len() - 1);
                 let lacks = |role: Role| {
-                    let mut wanted = wanted(role, self.parts);
-                    if role == Role::Script && only == ["except", "long", "queue"] {
-                        wanted.retain(|lock| *lock != Lock::Busy(Kind::Mutex));
-                    }
+                    let wanted = wanted(role, self.parts);
                     observer::lacks(&record, self.progress_since, &role.name(generation), &wanted)
                 };
                 let long_lived = roles().filter(|_| only != ["scripts"]);
@@ -150,11 +153,11 @@ impl Process {
                 }
             }
         }
-        let (load, mut starter) = (self.load.group(), JoinSet::new());
+        let (load, script_timeout, mut starter) = (self.load.group(), self.script_timeout, JoinSet::new());
         starter.spawn(async move {
             let mut scripts = JoinSet::new();
             loop {
-                scripts.spawn(timeout(SCRIPT_TIMEOUT, script(builder.clone(), generation, load.group())));
+                scripts.spawn(timeout(script_timeout, script(builder.clone(), generation, load.group())));
                 sleep(SCRIPT_INTERVAL).await;
                 while scripts.try_join_next().is_some() {}
             }

@@ -6,6 +6,7 @@ impl Retry {
             deadline,
             failures,
             splits,
+            hurried: _,
             wait_lists,
             last_failure,
             round_trip: _,
