@@ -17,8 +17,9 @@ const AFTERWARDS: Duration = Duration::from_secs(11);
 /// Held locks survive a restart that takes at most this long: docs/guarantees.md#cost-of-a-failure.
 const MAX_RESTART: Duration = Duration::from_secs(4);
 
-/// The bounds for the whole load, for each node. They catch a client that spins or leaks connections.
-const MAX_DURING: Traffic = Traffic { commands: 3_000, connects: 200, open: 100 };
+/// The bounds for the whole load, for each node. They catch a client that spins or leaks connections. The commands
+/// inside scripts count, too.
+const MAX_DURING: Traffic = Traffic { commands: 3_500, connects: 200, open: 100 };
 const MAX_AFTERWARDS: Traffic = Traffic { commands: 3_000, connects: 20, open: 100 };
 
 /// Returns the line for the report, or `None` if the server does not support the event.
