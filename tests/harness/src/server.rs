@@ -378,7 +378,7 @@ impl Server {
         self.type_in("KEYS *").await
     }
 
-    /// All keys except ledgers and markers, which stay when no lock is held.
+    /// All keys except ledgers, markers and last polls, which stay when no lock is held.
     pub async fn keys(&self) -> Vec<String> {
         let mut keys = self.all_keys().await;
         keys.retain(|key| !key.ends_with("#held") && !key.ends_with("#node") && !key.contains("#polls:"));
