@@ -8,8 +8,8 @@ use harness::pausable::PausableClient;
 use harness::proxy::{Direction, Proxy};
 use harness::{Cluster, Server, memory_nodes, over, promptly, soon, until};
 use redlock_quorum::testing::{MemoryNodes, Partition, Skew};
-use redlock_quorum::{NodeConfig, Once, Redlock, WaitBy};
-use tokio::task::JoinSet;
+use redlock_quorum::{AcquireError, Guard, NodeConfig, Once, Redlock, WaitBy};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{acquired, connected, ms, secs};
@@ -21,6 +21,13 @@ async fn until_queued(cluster: &Cluster, waiters: u64) {
         until("all are queued", async || server.type_in::<u64>("ZCARD redlock#wait:job").await == waiters)
             .await;
     }
+}
+
+/// Lets a client wait for the lock `job`, and returns when the lists have reached this `length`.
+async fn queued(cluster: &Cluster, client: &Redlock, length: u64) -> JoinHandle<Result<Guard, AcquireError>> {
+    let waiter = tokio::spawn(client.mutex("job").acquire());
+    until_queued(cluster, length).await;
+    waiter
 }
 
 /// Keeps the lock `job` busy, with holds of 10 ms.
@@ -139,12 +146,9 @@ async fn paused_waiter_loses_its_reservation_and_keeps_its_ticket() {
     let cluster = Cluster::start(3).await;
     let guard = acquired(cluster.redlock().await.mutex("job")).await;
     let paused = PausableClient::connect(cluster.builder()).await;
-    let first = tokio::spawn(paused.mutex("job").acquire());
-    until_queued(&cluster, 1).await;
-    let second = tokio::spawn(cluster.redlock().await.mutex("job").acquire());
-    until_queued(&cluster, 2).await;
-    let third = tokio::spawn(cluster.redlock().await.mutex("job").acquire());
-    until_queued(&cluster, 3).await;
+    let first = queued(&cluster, &paused, 1).await;
+    let second = queued(&cluster, &cluster.redlock().await, 2).await;
+    let third = queued(&cluster, &cluster.redlock().await, 3).await;
     paused.pause().await;
     promptly(guard.release()).await.expect("held until now");
     let guard = promptly(second).await.expect("no panic").expect("it is next");
@@ -240,10 +244,8 @@ async fn silent_waiter_leaves_the_list_and_rejoins_with_its_ticket() {
     let server = &cluster.servers[0];
     let guard = acquired(cluster.redlock().await.mutex("job")).await;
     let paused = PausableClient::connect(cluster.builder()).await;
-    let first = tokio::spawn(paused.mutex("job").acquire());
-    until_queued(&cluster, 1).await;
-    let second = tokio::spawn(cluster.redlock().await.mutex("job").acquire());
-    until_queued(&cluster, 2).await;
+    let first = queued(&cluster, &paused, 1).await;
+    let second = queued(&cluster, &cluster.redlock().await, 2).await;
     server.type_in::<()>("ZADD redlock#wait:job 1 redlock#wake:earlier").await;
     let list = async || server.type_in::<Vec<String>>("ZRANGE redlock#wait:job 0 -1").await;
     let before = list().await;
@@ -264,8 +266,7 @@ async fn poll_keeps_the_expiry_of_a_lock_with_the_name_of_its_key() {
     let cluster = Cluster::start(1).await;
     cluster.servers[0].type_in::<()>("SET redlock#polls:job other").await;
     let guard = acquired(cluster.redlock().await.mutex("job")).await;
-    let waiter = tokio::spawn(cluster.redlock().await.mutex("job").acquire());
-    until_queued(&cluster, 1).await;
+    let waiter = queued(&cluster, &cluster.redlock().await, 1).await;
     assert_eq!(cluster.servers[0].type_in::<i64>("PTTL redlock#polls:job").await, -1);
     promptly(guard.release()).await.expect("held until now");
     let _guard = promptly(waiter).await.expect("no panic").expect("its turn");

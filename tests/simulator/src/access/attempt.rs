@@ -10,8 +10,19 @@ impl Attempt {
     }
 
     pub fn hash_by_node<H: Hasher>(&self, all: &mut H, each: &mut [H]) {
-        let Attempt { value: _, jitter, round, possible_keys, goal, phase, raised_at, order, in_turn } = self;
-        (jitter, goal, phase, order, in_turn).hash(all);
+        let Attempt {
+            value: _,
+            jitter,
+            round,
+            possible_keys,
+            goal,
+            phase,
+            raised_at,
+            asked_again,
+            order,
+            in_turn,
+        } = self;
+        (jitter, goal, phase, asked_again, order, in_turn).hash(all);
         each.iter_mut().enumerate().for_each(|(node, hasher)| raised_at.contains(&node).hash(hasher));
         round.hash_by_node(all, each);
         possible_keys.hash_by_node(each);
