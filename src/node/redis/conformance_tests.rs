@@ -265,7 +265,7 @@ enum TraceStep {
 enum Act {
     /// A client sends a command.
     Ask { in_full: bool, command: Command },
-    /// A client sends commands for different keys at once, so that they are sent in a batch.
+    /// A client sends commands for different keys or readers at once, so that they are sent in a batch.
     AskAtOnce { in_full: bool, commands: Vec<Command> },
     /// Another program sets a key, with or without an expiry. An operator has deleted its shadow.
     Put { key: Key, value: Value, millis: Option<u64> },
@@ -393,8 +393,17 @@ fn readers() -> impl Strategy<Value = Vec<TraceStep>> {
             2 => lock().prop_map(|key| Command::Remove { key }),
             4 => lock().prop_map(|key| Command::Inspect { key }),
         ];
+        let at_once = (shared(), subsequence(our_values(), 2..=3).prop_shuffle(), ttl(), 0..4).prop_map(move |(key, values, ttl, action)| {
+            let command = |(key, value)| match action {
+                0 => Command::Acquire { key, value, ttl },
+                1 => Command::Release { key, value, linger, retry_for, notify: NotifyNext::Yes },
+                _ => Command::Extend { key, value, ttl, restore_missing: action == 2, vote_check },
+            };
+            std::iter::repeat(key).zip(values).map(command).collect()
+        });
         let step = prop_oneof![
             8 => (any::<bool>(), command).prop_map(|(in_full, command)| TraceStep::Act(Act::Ask { in_full, command })),
+            4 => (any::<bool>(), at_once).prop_map(|(in_full, commands)| TraceStep::Act(Act::AskAtOnce { in_full, commands })),
             1 => lock().prop_map(|key| TraceStep::Act(Act::EvictReaders { key })),
             1 => select(vec![key.clone(), key.gate()]).prop_map(|key| TraceStep::Act(Act::Evict { key })),
             1 => (1..=6u64).prop_map(|millis| TraceStep::Wait { millis }),
@@ -664,8 +673,12 @@ fn value() -> impl Strategy<Value = Value> {
 
 /// Draws one of three values. Two of them are from the same client: each attempt has its own value.
 fn our_value() -> impl Strategy<Value = Value> {
+    select(our_values())
+}
+
+fn our_values() -> Vec<Value> {
     let ours = |id, holder, metadata| Value::new(LeaseId(id), &Signature::new(holder, metadata));
-    select(vec![ours(1, "anna", None), ours(2, "bert", Some("r\u{e9}sum\u{e9}: 1")), ours(3, "anna", None)])
+    vec![ours(1, "anna", None), ours(2, "bert", Some("r\u{e9}sum\u{e9}: 1")), ours(3, "anna", None)]
 }
 
 /// Usually short, so that keys expire during the test.

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use harness::{Cluster, SILENT, until};
-use redlock_quorum::{Guard, ReleaseError, Renewal};
+use redlock_quorum::{AcquireError, Guard, ReleaseError, Renewal};
 
 use crate::common::{acquired, counted_client};
 
@@ -32,6 +32,25 @@ async fn simultaneous_releases_are_sent_as_one_batch() {
             assert_eq!(calls, (in_full, by_hash), "forgotten: {forgotten}");
         }
     }
+}
+
+/// Only the release of the last reader lets a writer in.
+#[tokio::test]
+async fn simultaneous_readers_of_one_lock_share_a_call() {
+    let cluster = Cluster::start_with(1, &SILENT).await;
+    let (redlock, server) = (counted_client(cluster.builder()).await, &cluster.servers[0]);
+    let lock = redlock.rwlock("report");
+    let reader = lock.read().renewal(Renewal::Never);
+    let last = acquired(reader.clone()).await;
+    server.type_in::<()>("CONFIG RESETSTAT").await;
+    let guards = redlock.at_once(join_all((0..100).map(|_| acquired(reader.clone())))).await;
+    let releases = redlock.at_once(join_all(guards.into_iter().map(Guard::release))).await;
+    assert!(releases.iter().all(Result::is_ok), "{releases:?}");
+    assert_eq!(server.calls("evalsha").await, 4);
+    assert!(matches!(lock.write().try_acquire().await, Err(AcquireError::Held(_))));
+    last.release().await.expect("held");
+    acquired(lock.write()).await.release().await.expect("held");
+    cluster.assert_nothing_left().await;
 }
 
 /// One key has another type, and one belongs to another client. Each release has its own result.

@@ -14,7 +14,7 @@ use crate::protocol::fencing::token::{FURTHEST_AHEAD, FURTHEST_RAISED};
 use crate::protocol::reservation::window_steps;
 use crate::protocol::store::{COUNTER_TTL, WAIT_LIST_TTL};
 use crate::protocol::time::Ttl;
-use crate::protocol::wire::{Command, Intent, Key, NotifyNext, Place, Value};
+use crate::protocol::wire::{Command, Intent, Key, NotifyNext, Place};
 
 /// A flag of `score.lua`.
 const CANNOT_BE_NOTIFIED: u64 = 64;
@@ -110,20 +110,8 @@ pub(crate) fn encode(
     let (more_keys, more_arguments) = marker_check.size();
     let channel = lists.channel();
     match command {
-        Command::Acquire { key, value, ttl } if key.is_admitted() => {
-            call_readers_script(key, None, false, call, ("acquire", value, *ttl), out);
-        }
-        Command::Acquire { key, value, ttl } if key.is_shared() => {
-            let has_list = lists != WaitListAccess::Forbidden;
-            call_readers_script(key, Some(&key.gate()), has_list, call, ("acquire", value, *ttl), out);
-        }
-        Command::Extend { key, value, ttl, restore_missing, .. } if key.is_shared() => {
-            let action = if *restore_missing { "restore" } else { "extend" };
-            call_readers_script(key, None, false, call, (action, value, *ttl), out);
-        }
-        Command::Release { key, value, .. } if key.is_shared() => {
-            let has_list = lists != WaitListAccess::Forbidden;
-            call_readers_script(key, None, has_list, call, ("release", value, Ttl::ZERO), out);
+        Command::Release { key, .. } if key.is_shared() => {
+            encode_batch(std::iter::once(command), call, lists, server, out);
         }
         Command::Acquire { key, value, ttl }
             if let Some(place) = key.place()
@@ -277,7 +265,7 @@ fn place_arguments(place: Place, lists: WaitListAccess<'_>, out: &mut Writer<'_>
 }
 
 /// The kind of a command that can share one call with others of the same kind. They must belong to different
-/// locks of one namespace.
+/// locks of one namespace, or to different readers of one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchKind {
     Acquire {
@@ -295,7 +283,21 @@ pub(crate) enum BatchKind {
         ttl: Ttl,
         shared_config: SharedConfig,
     },
+    Readers {
+        action: ReaderAction,
+        ttl: Ttl,
+    },
     Poll(PollKind),
+}
+
+/// What `readers.lua` does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReaderAction {
+    Acquire,
+    AcquireAdmitted,
+    Extend,
+    Restore,
+    Release,
 }
 
 /// The commands that a semaphore sends for each of its permits. They change no lock.
@@ -308,8 +310,10 @@ pub(crate) enum PollKind {
 
 impl BatchKind {
     pub(crate) fn of(command: &Command) -> Option<BatchKind> {
+        if command.key().is_shared() {
+            return BatchKind::of_reader(command);
+        }
         match command {
-            _ if command.key().is_shared() => None,
             Command::Acquire { ttl, .. } => Some(BatchKind::Acquire { ttl: *ttl }),
             Command::Release { linger: Ttl::ZERO, notify: NotifyNext::Yes, .. } => Some(BatchKind::Release),
             Command::Extend { key, ttl, restore_missing, vote_check, .. } => Some(BatchKind::Extend {
@@ -327,6 +331,18 @@ impl BatchKind {
             _ => None,
         }
     }
+
+    fn of_reader(command: &Command) -> Option<BatchKind> {
+        let (action, ttl) = match command {
+            Command::Acquire { key, ttl, .. } if key.is_admitted() => (ReaderAction::AcquireAdmitted, *ttl),
+            Command::Acquire { ttl, .. } => (ReaderAction::Acquire, *ttl),
+            Command::Extend { ttl, restore_missing: false, .. } => (ReaderAction::Extend, *ttl),
+            Command::Extend { ttl, .. } => (ReaderAction::Restore, *ttl),
+            Command::Release { .. } => (ReaderAction::Release, Ttl::ZERO),
+            _ => return None,
+        };
+        Some(BatchKind::Readers { action, ttl })
+    }
 }
 
 /// Encodes several commands of one [`BatchKind`] as one call. If they concern wait lists, the client must be
@@ -343,10 +359,7 @@ pub(crate) fn encode_batch<'a>(
     let (more_keys, more_arguments) = marker_check.size();
     let (length, ledger) = (commands.len(), first.key().ledger());
     let keys = commands.clone().map(Command::key);
-    let values = commands.clone().filter_map(|command| match command {
-        Command::Release { value, .. } => Some(value),
-        _ => command.written_value(),
-    });
+    let values = commands.clone().filter_map(Command::value);
     match BatchKind::of(first).expect("only such commands are put together") {
         BatchKind::Acquire { ttl } => {
             ACQUIRE.call(call, length + 1, 1 + length, out);
@@ -399,6 +412,31 @@ pub(crate) fn encode_batch<'a>(
             }
             marker_check.arguments(ttl, out);
         }
+        // Passes only the keys that the action needs: while a hash slot is being moved, a missing key makes a
+        // call fail.
+        BatchKind::Readers { action, ttl } => {
+            let (key, has_gate) = (first.key(), action == ReaderAction::Acquire);
+            let has_list =
+                (has_gate || action == ReaderAction::Release) && lists != WaitListAccess::Forbidden;
+            READERS.call(call, 3 + usize::from(has_gate) + usize::from(has_list), 2 + length, out);
+            out.part(key.as_bytes());
+            out.parts(&key.readers());
+            if has_gate {
+                out.part(key.gate().as_bytes());
+            }
+            if has_list {
+                out.parts(&key.wait_list());
+            }
+            out.parts(&ledger);
+            out.part(match action {
+                ReaderAction::Acquire | ReaderAction::AcquireAdmitted => b"acquire",
+                ReaderAction::Extend => b"extend",
+                ReaderAction::Restore => b"restore",
+                ReaderAction::Release => b"release",
+            });
+            out.number(ttl.as_millis());
+            values.for_each(|value| out.part(value.as_bytes()));
+        }
         BatchKind::Poll(PollKind::Exists) => {
             EXISTS.call(call, length + 1, 0, out);
             keys.for_each(|key| out.part(key.as_bytes()));
@@ -415,29 +453,6 @@ pub(crate) fn encode_batch<'a>(
             commands.for_each(|command| wait_list_arguments(command, lists.channel(), out));
         }
     }
-}
-
-/// Calls `readers.lua`. Passes only the keys that the action needs: while a hash slot is being moved, a
-/// missing key makes a call fail.
-fn call_readers_script(
-    key: &Key,
-    gate: Option<&Key>,
-    has_list: bool,
-    call: ScriptCall,
-    (action, value, ttl): (&str, &Value, Ttl),
-    out: &mut Writer<'_>,
-) {
-    READERS.call(call, 3 + usize::from(gate.is_some()) + usize::from(has_list), 3, out);
-    out.part(key.as_bytes());
-    out.parts(&key.readers());
-    gate.into_iter().for_each(|gate| out.part(gate.as_bytes()));
-    if has_list {
-        out.parts(&key.wait_list());
-    }
-    out.parts(&key.ledger());
-    out.part(action.as_bytes());
-    out.part(value.as_bytes());
-    out.number(ttl.as_millis());
 }
 
 /// Begins a call of `marker.lua`, with its key and the first seven arguments.

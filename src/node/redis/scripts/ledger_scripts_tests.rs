@@ -99,7 +99,7 @@ async fn shadow_denies_whatever_an_older_client_has_put_into_its_key() {
     let reservation = "00000000000000000000000000000000:next waiter:rival";
     for (script, keys, arguments) in [
         (&ACQUIRE_IN_TURN, &["lock", "list"], &[HOUR, "rival", "rival", "0", "3000", "", "4"][..]),
-        (&READERS, &["lock", "readers"], &["acquire", "rival", HOUR]),
+        (&READERS, &["lock", "readers"], &["acquire", HOUR, "rival"]),
     ] {
         for value in [reservation, READERS_VALUE] {
             server.ask::<()>(redis::cmd("SET").arg("lock").arg(value)).await;
@@ -129,7 +129,7 @@ async fn full_server_refuses_only_new_locks() {
         for lock in ["kept", "evicted"] {
             acquire(&server, lock, "me").await;
         }
-        run(&server, &READERS, &["shared", "readers"], &["acquire", "me", HOUR]).await;
+        run(&server, &READERS, &["shared", "readers"], &["acquire", HOUR, "me"]).await;
         server.type_in::<()>("DEL evicted readers").await;
         server.type_in::<()>("SET old done EX 600").await;
         fill(&server).await;
@@ -142,7 +142,7 @@ async fn full_server_refuses_only_new_locks() {
             assert!(server.expiry(lock).await > Some(Duration::from_secs(3_600)));
             assert_eq!(run(&server, &RELEASE, &[lock], &["me"]).await, ["1"]);
         }
-        assert_eq!(run(&server, &READERS, &["shared", "readers"], &["extend", "me", HOUR]).await, ["1"]);
+        assert_eq!(run(&server, &READERS, &["shared", "readers"], &["extend", HOUR, "me"]).await, ["1"]);
         assert_eq!(run(&server, &EXTEND, &["record"], &[HOUR, "2", "done"]).await, ["2"]);
         run(&server, &INSPECT, &["old"], &["adopt"]).await;
         assert_eq!(shadows(&server).await, 3, "of the readers, and of both records");

@@ -111,7 +111,7 @@ macro_rules! fenced_vote {
 pub(super) static ACQUIRE: Script = vote!("acquire.lua");
 pub(super) static ACQUIRE_IN_TURN: Script = vote!("pass_on.lua", "score.lua", "take_turn.lua", "acquire.lua");
 pub(super) static EXTEND: Script = vote!("extend.lua");
-pub(super) static READERS: Script = vote!("peek.lua", "readers.lua");
+pub(super) static READERS: Script = vote!("readers.lua");
 pub(super) static PROPOSE: Script = fenced_vote!("propose.lua");
 pub(super) static PROPOSE_IN_TURN: Script =
     fenced_vote!("pass_on.lua", "score.lua", "take_turn.lua", "propose.lua");

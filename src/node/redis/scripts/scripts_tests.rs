@@ -281,7 +281,7 @@ async fn counters_and_lists_of_readers_expire() {
     assert_eq!(client.raise("20").await, Ok(()));
     assert!(server.expiry("counter").await.is_some());
 
-    run(&server, &READERS, &["shared", "readers"], &["acquire", "me", HOUR]).await;
+    run(&server, &READERS, &["shared", "readers"], &["acquire", HOUR, "me"]).await;
     assert!(server.expiry("readers").await.is_some());
 }
 
@@ -289,7 +289,7 @@ async fn counters_and_lists_of_readers_expire() {
 async fn writer_at_the_gate_stops_new_readers() {
     let server = Server::start().await;
     server.set("gate", "other:write").await;
-    assert_eq!(run(&server, &READERS, &["lock", "readers", "gate"], &["acquire", "me", HOUR]).await, ["-1"]);
+    assert_eq!(run(&server, &READERS, &["lock", "readers", "gate"], &["acquire", HOUR, "me"]).await, ["-1"]);
 }
 
 #[tokio::test]

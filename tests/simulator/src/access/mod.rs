@@ -6,8 +6,6 @@
 //!
 //! Patterns that feed a hash name every field. With `..`, a new field would silently drop out of the search.
 
-use crate::protocol::wire::{Command, Value};
-
 /// The library defines this macro as empty.
 macro_rules! open_to_simulator {
     ($file:literal) => {
@@ -16,27 +14,4 @@ macro_rules! open_to_simulator {
             include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/access/", $file));
         }
     };
-}
-
-impl Command {
-    /// The value that the command writes or compares.
-    pub fn value(&self) -> Option<&Value> {
-        match self {
-            Command::Acquire { value, .. }
-            | Command::Extend { value, .. }
-            | Command::Propose { value, .. }
-            | Command::Raise { value, .. }
-            | Command::Proclaim { value, .. }
-            | Command::Release { value, .. } => Some(value),
-            Command::CheckMarker { .. }
-            | Command::AllowVoting { .. }
-            | Command::JoinWaitList { .. }
-            | Command::Enqueue { .. }
-            | Command::LeaveWaitList { .. }
-            | Command::Inspect { .. }
-            | Command::Exists { .. }
-            | Command::Follow { .. }
-            | Command::Remove { .. } => None,
-        }
-    }
 }
