@@ -59,6 +59,22 @@ impl ActiveClaim {
         }
     }
 
+    /// Other locks warn after ten minutes, but a leadership is meant to last. It is kept, because a deadlock
+    /// looks like a long call.
+    pub(super) fn log_hung_leader(&self) {
+        // A process that was paused for so long has lost its lease, and logs that instead.
+        let Some(polls) = self.last_polls.as_ref().filter(|_| !self.is_lost()) else { return };
+        let Some(unpolled_for) = lock(polls).report_hang(self.now(), self.config.ttl.as_duration()) else {
+            return;
+        };
+        warn!(
+            key = ?self.key,
+            ?unpolled_for,
+            "the work of this leader is not polled, and no other candidate can lead: restart the process if it \
+             hangs, or move blocking calls to spawn_blocking"
+        );
+    }
+
     fn log(&self, to_log: &ToLog) {
         let key = &self.key;
         if to_log.is_acquired {
