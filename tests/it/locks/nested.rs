@@ -328,7 +328,7 @@ async fn drop_of_a_guard_releases_the_locks_of_its_tasks_at_once() {
     let worker = nodes.redlock();
     let guard = worker.mutex("outer").await.expect("free");
     let (Work { began, finish: _finish, .. }, work) = work();
-    let task = tokio::spawn(guard.run_until_lost(worker.mutex("inner").run(|_| work)));
+    let task = tokio::spawn(guard.handle().run_until_lost(worker.mutex("inner").run(|_| work)));
     began.await.expect("free");
     drop(guard);
     task.await.expect("no panic").expect_err("released");

@@ -305,7 +305,7 @@ async fn guard_dropped_after_run_until_lost_keeps_its_keys() {
             waiters
         } else {
             let guard = redlock.mutex_all(["a", "b"]).await.expect("free");
-            let (waiters, work) = (disturb(&["a", "b"]), guard.run_until_lost(pending::<()>()));
+            let (waiters, work) = (disturb(&["a", "b"]), guard.handle().run_until_lost(pending::<()>()));
             match kind {
                 "set" => _ = work.await.expect_err("lost"),
                 "spawned" => _ = tokio::spawn(work).await.expect("no panic").expect_err("lost"),
