@@ -113,10 +113,16 @@ fn settings() -> impl Iterator<Item = &'static str> {
 fn misspelled(variable: &str) -> Option<&'static str> {
     // On Windows, the case of a name does not matter.
     let upper = variable.to_ascii_uppercase();
+    // The distance is slow to compute, and Kubernetes can set thousands of variables. One mistake leaves the
+    // beginning or the end of `REDLOCK_` intact.
+    if !upper.starts_with("REDL") && !upper.contains("CK_") {
+        return None;
+    }
     if settings().any(|name| name == variable || cfg!(windows) && name == upper) {
         return None;
     }
-    settings().find(|name| strsim::osa_distance(name, &upper) <= 1)
+    let letters = upper.chars().count();
+    settings().find(|name| name.len().abs_diff(letters) <= 1 && strsim::osa_distance(name, &upper) <= 1)
 }
 
 fn is_unknown(name: &str, value: &str) -> bool {
@@ -143,8 +149,21 @@ mod tests {
             ("REDLOCK_NODE", "REDLOCK_NODES"),
             ("REDLOK_NODES", "REDLOCK_NODES"),
             ("REDLOCK_MAX-TTL", "REDLOCK_MAX_TTL"),
+            ("\u{feff}REDLOCK_NODES", "REDLOCK_NODES"),
         ] {
             assert_eq!(misspelled(variable), Some(meant), "{variable}");
+        }
+    }
+
+    #[test]
+    fn mistake_at_any_place_is_found() {
+        for at in 0..NODES.len() - 1 {
+            let (before, letter, next, rest) =
+                (&NODES[..at], &NODES[at..=at], &NODES[at + 1..=at + 1], &NODES[at + 2..]);
+            for middle in [[next, "", ""], [next, letter, ""], ["ä", next, ""], ["ä", letter, next]] {
+                let variable = format!("{before}{}{rest}", middle.concat());
+                assert_eq!(misspelled(&variable), Some(NODES), "{variable}");
+            }
         }
     }
 
