@@ -13,7 +13,7 @@ use crate::protocol::fencing::marker::VoteCheck;
 use crate::protocol::round::Round;
 use crate::protocol::settings::LockConfig;
 use crate::protocol::time::Ttl;
-use crate::protocol::wire::{Answer, Command, Key, NodeIndex, NotifyNext, Refusal, Unknown, Value};
+use crate::protocol::wire::{Answer, Command, Key, NodeIndex, NotifyNext, Refusal, Unknown, Usage, Value};
 
 /// The answers of the nodes, in one round for each script. The default has found no problem.
 #[derive(Default)]
@@ -51,7 +51,7 @@ fn probes(key: &Key) -> [Command; 3] {
     [
         Command::Inspect { key: key.clone() },
         Command::Extend {
-            key: key.clone(),
+            key: key.with(Usage::Untracked),
             value: Value::from_wire(b"script-check:extend"),
             ttl: Ttl::from_millis(1),
             restore_missing: false,
