@@ -59,7 +59,8 @@ impl Batches {
     /// Returns all batches, in the order in which they are written.
     pub(super) fn take(&mut self) -> impl Iterator<Item = Vec<CommandRequest>> + use<> {
         let Batches { attempts, extensions, reader_writes, releases, reader_releases, polls } = self;
-        let all = [attempts, extensions, reader_writes, releases, reader_releases, polls].map(Batch::take);
+        // Readers first, or a later writer would take the gate before them.
+        let all = [reader_writes, attempts, extensions, releases, reader_releases, polls].map(Batch::take);
         all.into_iter().filter(|requests| !requests.is_empty())
     }
 
@@ -183,7 +184,7 @@ mod tests {
             acquire(&c, 5),
             acquire(&reader, 6),
         ];
-        assert_eq!(calls(&commands), [[1, 4], [2, 5], [0, 3]]);
+        assert_eq!(calls(&commands), [[2, 5], [1, 4], [0, 3]]);
     }
 
     #[test]
@@ -196,6 +197,7 @@ mod tests {
             [release(&mutex, 1), acquire(&admitted, 2)],
             [release(&mutex.gate(), 1), acquire(&reader, 2)],
             [acquire(&reader, 1), acquire(&mutex, 2)],
+            [acquire(&reader, 1), acquire(&mutex.gate(), 2)],
             [acquire(&admitted, 1), acquire(&reader, 2)],
             [acquire(&reader, 1), acquire(&key("b", Usage::Shared), 2)],
         ] {
