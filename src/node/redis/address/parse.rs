@@ -36,14 +36,18 @@ const TLS_IS_DISABLED: &str = "without TLS, because the feature `tls` is not ena
     aws-lc, `tls` can make its other TLS clients panic: enable `tls-no-provider` instead, and call \
     install_default() of your provider (see docs/servers.md)";
 
+#[cfg(feature = "tls-no-provider")]
+const REVEALS_PASSWORD: &str = "an address with TLS (rediss), because it would send the password of a node with \
+    TLS unencrypted. During a migration, or behind a tunnel, give this server another password";
+
 /// For the name of a master, and for a hash tag.
 fn is_in_name(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
 }
 
 impl Target {
-    /// Parses all nodes of a client. Fails if there are none or too many, if one is invalid, or if two have
-    /// the same address.
+    /// Parses all nodes of a client. Fails if there are none or too many, if one is invalid, if two have
+    /// the same address, or if one would reveal the password of another.
     pub(crate) fn all(configs: &[NodeConfig]) -> Result<Vec<Target>, SettingsError> {
         if configs.is_empty() {
             return Err(SettingsError::new("nodes", "", format_args!("at least 1 node")));
@@ -58,6 +62,12 @@ impl Target {
             let place = NodePlace { index, count: configs.len() };
             let target = Target::parse(config).map_err(|error| config.locate(error, place))?;
             votes.extend(target.for_each_vote().into_iter().map(|target| (place, target)));
+        }
+        #[cfg(feature = "tls-no-provider")]
+        for (place, target) in &votes {
+            if target.reveals_password_of(votes.iter().map(|(_, other)| other)) {
+                return Err(refused_address(&configs[place.index], REVEALS_PASSWORD).in_node(*place));
+            }
         }
         for (place, mut target) in votes {
             // `mymaster` is the usual name, so two independent masters often have the same one. The same is

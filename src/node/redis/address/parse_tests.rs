@@ -31,6 +31,43 @@ fn read(address: &str) -> Result<Target, String> {
     Target::parse(&NodeConfig::new(address)).map_err(|error| error.to_string())
 }
 
+#[cfg(feature = "tls")]
+#[test]
+fn plain_remote_node_with_the_password_of_a_tls_node_is_refused() {
+    let check = |secure: NodeConfig, plain: NodeConfig| {
+        let error = Target::all(&[plain, secure.ca_certificate(A_CERTIFICATE)]).err()?.to_string();
+        assert!(error.starts_with("node 1 of 2: ") && error.contains("another password"), "{error}");
+        assert!(!error.contains("secret"), "{error}");
+        Some(())
+    };
+    let secure = || NodeConfig::new("rediss://app:secret@10.0.0.1");
+    for (plain, is_refused) in [
+        ("redis://app:secret@10.0.0.2", true),
+        ("redis://:s%65cret@localhost.example", true),
+        ("redis+cluster://:secret@10.0.0.2?votes=3", true),
+        ("redis+sentinel://:secret@127.0.0.1/a", true),
+        ("redis+sentinel://10.0.0.2/a?sentinel_password=secret", true),
+        ("redis://app:other@10.0.0.2", false),
+        ("redis://10.0.0.2", false),
+        ("redis://:secret@127.0.0.2", false),
+        ("redis://:secret@[::1]", false),
+        ("redis://:secret@LocalHost", false),
+        ("redis+unix:///run/redis.sock?pass=secret", false),
+    ] {
+        assert_eq!(check(secure(), plain.into()).is_some(), is_refused, "{plain}");
+    }
+    assert_eq!(check("rediss://app@10.0.0.1".into(), "redis://app@10.0.0.2".into()), None);
+
+    let directory = harness::process::Directory::new();
+    let path = directory.path().join("password");
+    let with_file = |address| NodeConfig::new(address).password_file(&path);
+    assert!(check(with_file("rediss://10.0.0.1"), with_file("10.0.0.2")).is_some(), "a missing file");
+    for (text, is_refused) in [("secret\n", true), ("other\n", false)] {
+        std::fs::write(&path, text).expect("a writable directory");
+        assert_eq!(check(secure(), with_file("10.0.0.2")).is_some(), is_refused, "{text}");
+    }
+}
+
 #[test]
 fn every_form_of_address_is_read() {
     for (address, name, username, database) in [

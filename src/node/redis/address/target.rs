@@ -175,15 +175,6 @@ impl Target {
         &self.all_names
     }
 
-    /// Returns the names of the nodes that are reached over the network without TLS, if other nodes use TLS.
-    #[cfg(feature = "tls-no-provider")]
-    pub(crate) fn nodes_missing_tls(targets: &[Target]) -> Vec<&str> {
-        let is_plain =
-            |target: &&Target| target.tls.is_none() && matches!(target.info.addr(), ConnectionAddr::Tcp(..));
-        let uses_tls = targets.iter().any(|target| target.tls.is_some());
-        targets.iter().filter(|_| uses_tls).filter(is_plain).map(Target::name).collect()
-    }
-
     /// Prepares text from this server for errors and logs. The password is replaced, because a server can
     /// repeat it anywhere. Never pass our own words: the gap in a known sentence would reveal a password such
     /// as `redis`.
