@@ -105,6 +105,13 @@ fn environment_sets_every_setting() {
     // A secret that PowerShell has written.
     let wrong = read(&[("nodes", "10.0.0.1"), ("namespace", "\u{feff}billing")]);
     assert!(wrong.contains(r#"is "\u{feff}billing", but must be without the invisible"#), "{wrong}");
+    let wrong = read(&[("nodes", "10.0.0.1"), ("namespace", "shop-${STAGE}")]);
+    assert!(wrong.contains("no shell or template has expanded") && wrong.contains("stop all"), "{wrong}");
+    Redlock::builder()
+        .nodes("memory://")
+        .namespace("shop-${STAGE}")
+        .connect_lazy()
+        .expect("Rust code is exempt");
     let misspelled = read(&[("nodes", "10.0.0.1"), ("tll", "1s"), ("port", "tcp://10.0.0.1:6379")]);
     assert!(misspelled.ends_with("REDLOCK_TLL has no effect: the setting is REDLOCK_TTL"), "{misspelled}");
     let without_prefix = Redlock::builder().nodes("10.0.0.1").namespace("");
@@ -194,6 +201,8 @@ fn invalid_file_names_the_setting() {
         (r#"{"namespace": "billing "}"#, r#"namespace is "billing ", but must be without whitespace"#),
         (r#"{"namespace": "a\u200bb"}"#, r#"namespace is "a\u{200b}b", but must be without the invisible"#),
         (r#"{"namespace": ""}"#, r##"namespace is "", but must be a name, or "#none""##),
+        (r#"{"namespace": "shop-{{ stage }}"}"#, "no shell or template has expanded"),
+        (r#"{"namespace": "Bu\u0308ro"}"#, "must be without combining accents"),
         (r#"{"namespace": null}"#, "namespace must be a string"),
         (r#"{"namespace": ["billing"]}"#, "namespace must be a string"),
         (r#"{"nodes": [{"address": "a", "password": 1234.5678}]}"#, "password must be a string"),
