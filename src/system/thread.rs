@@ -19,7 +19,7 @@ use crate::system::sync::{OnDrop, lock};
 pub(crate) struct BackgroundThread {
     pub(crate) runtime: Handle,
     logger: Arc<Logger>,
-    process: ProcessId,
+    pub(crate) process: ProcessId,
     /// No other mutex is locked under this one, and no task is spawned.
     exits: Mutex<HashMap<runtime::Id, DelayedExit>>,
     /// Dropped to stop the thread.
@@ -183,14 +183,15 @@ impl Drop for BackgroundThread {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct ProcessId(u32);
+pub(crate) struct ProcessId(u32);
 
 impl ProcessId {
     fn current() -> Self {
         ProcessId(std::process::id())
     }
 
-    fn is_current(self) -> bool {
+    /// `false` in a forked child.
+    pub(crate) fn is_current(self) -> bool {
         self == ProcessId::current()
     }
 }

@@ -19,11 +19,12 @@ use crate::node::backend::{Backend, Environment, SharedVoters, Started, holder_o
 use crate::node::{Deliveries, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
 use crate::protocol::store::{Messenger, Store};
 use crate::protocol::time::Instant;
-use crate::protocol::wire::{Answer, Command, Key, Refusal, Unknown, Value, Waiter};
+use crate::protocol::wire::{Answer, Command, Key, Refusal, Value, Waiter};
 use crate::system::clock::{Clock, SystemClock};
 use crate::system::entropy::SystemEntropy;
 use crate::system::entropy::unique;
 use crate::system::sync::lock;
+use crate::system::thread::ProcessId;
 
 static SHARED: LazyLock<Mutex<Shared>> = LazyLock::new(|| {
     Mutex::new(Shared {
@@ -52,8 +53,9 @@ impl Backend for ProcessMemory {
             .clients
             .insert(name.clone(), Client { sender: sender.clone(), events: Arc::downgrade(&events) });
         runtime.spawn(deliver(messages, name.clone(), events));
+        let process = own_thread.as_ref().map(|thread| thread.process);
         let environment = Environment {
-            nodes: Box::new([Arc::new(ProcessNode { name, sender })]),
+            nodes: Box::new([Arc::new(ProcessNode { name, sender, process })]),
             clock: Arc::new(SystemClock),
             entropy: Arc::new(SystemEntropy),
             voters: SharedVoters::default(),
@@ -177,13 +179,18 @@ struct ProcessNode {
     name: Waiter,
     /// Closed when the runtime of the client has ended.
     sender: Sender,
+    /// The process that has the client's own thread.
+    process: Option<ProcessId>,
 }
 
 impl Node for ProcessNode {
     fn submit(&self, command: Command, reply: ReplySender) -> Deliveries {
+        if self.process.is_some_and(|process| !process.is_current()) {
+            return reply.refuse(Refusal::Forked);
+        }
         // Without its runtime, the client could not renew a new lock.
         if self.sender.channel.is_closed() && !matches!(command, Command::Release { .. }) {
-            return Deliveries::of(|| reply.answer(Answer::Unknown(Unknown::Refused(Refusal::RuntimeEnded))));
+            return reply.refuse(Refusal::RuntimeEnded);
         }
         let mut shared = lock(&SHARED);
         let answer = shared.execute(&self.name, &command);

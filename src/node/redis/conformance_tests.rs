@@ -212,7 +212,7 @@ fn node_that_can_vote(config: NodeConfig, waiter: Waiter, node_events: Arc<dyn N
         awaits_login: tokio::sync::Mutex::default(),
         all,
     };
-    RedisNode::start(&Handle::current(), context).0
+    RedisNode::start(&Handle::current(), None, context).0
 }
 
 async fn connect(server: &Server) -> MultiplexedConnection {

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use harness::blocking::Servers;
 use harness::preload;
-use redlock_quorum::{ConnectError, Redlock};
+use redlock_quorum::{AcquireError, ConnectError, Redlock};
 
 use crate::common::{ms, new_runtime, only_test};
 
@@ -56,8 +56,26 @@ fn helper_forks() {
         let guard = runtime.block_on(redlock.mutex("a").acquire()).expect("free");
         // Its release leaves a task in the runtime, which has not run yet.
         runtime.block_on(async { drop(redlock.mutex("b").acquire().await.expect("free")) });
-        let (guard, _, runtime) = fork((guard, redlock, runtime), drop);
+        let (guard, redlock, runtime) = fork((guard, redlock, runtime), drop);
+        let redlock = fork(redlock, |redlock| {
+            let calls = async {
+                let errors = [
+                    redlock.mutex("c").acquire().await.expect_err("no thread"),
+                    redlock.election("d").campaign().await.expect_err("no thread"),
+                    redlock.rwlock("e").read().acquire().await.expect_err("no thread"),
+                    redlock.semaphore("f", 3).acquire().await.expect_err("no thread"),
+                ];
+                for error in errors {
+                    assert!(matches!(error, AcquireError::Refused(_)), "{error}");
+                    assert!(error.to_string().contains("create a client after the fork"), "{error}");
+                }
+                let error = redlock.mutex("c").inspect().await.expect_err("no thread");
+                assert!(error.to_string().contains("forked child"), "{error}");
+            };
+            new_runtime().block_on(harness::promptly(calls));
+        });
         runtime.block_on(guard.release()).expect("still held");
+        drop(redlock);
     }
     #[cfg(feature = "blocking")]
     {
