@@ -4,11 +4,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
 use redlock_quorum::RestartProtection;
+use redlock_quorum::internal::slot_lock;
 
 use crate::exit::CommandError;
 use crate::locked::{once, run};
 use crate::operator::{change, list, status};
 use crate::options::{Options, Verb};
+use crate::slots::job_name;
 use crate::voters::connect;
 
 pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> {
@@ -32,8 +34,11 @@ pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> 
                 None => status::of_lock(&redlock, &connection, name.as_bytes(), &slot, json).await,
             }
         }
-        Verb::Release { name, escaped, yes } => {
-            let name = name.or(escaped).expect("the parser requires one of them");
+        Verb::Release { name, escaped, slot, yes } => {
+            let mut name = name.or(escaped).expect("the parser requires one of them");
+            if let Some(slot) = slot {
+                name = slot_lock(job_name(name.as_bytes())?, &slot).into();
+            }
             // `release` acquires nothing, and a server that may have lost keys can still show and delete
             // those that it has. During a wait for its vote, a healthy successor could get the lock.
             let redlock = connection.builder()?.restart_protection(RestartProtection::Off).connect().await?;

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
-use redlock_quorum::internal::start_thread;
+use redlock_quorum::internal::{has_scheme, start_thread};
 
 /// A line, and how the writer confirms that it is written.
 type Message = (String, Sender<()>);
@@ -62,13 +62,23 @@ pub(crate) fn print(text: impl Display) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
+/// Cuts a misplaced argument where a password can begin: in a URL, after the `=` of a variable, and in a login.
+pub(crate) fn without_secret(word: &str) -> String {
+    let after = |mark: &str| Some(word.find(mark)? + mark.len());
+    let after_user = after(":").filter(|end| word[*end..].contains('@') && !word[*end..].starts_with("//"));
+    match [after("://"), after("="), after_user].into_iter().flatten().min() {
+        Some(end) if end < word.len() => format!("{}***", &word[..end]),
+        _ => word.to_owned(),
+    }
+}
+
 /// Quotes a name so that it can be copied into a shell. Bytes that a terminal cannot show become `$'\xff'`,
 /// as in bash.
 ///
-/// No argument can contain a zero byte, and one that begins with `-` is an option. Such a name becomes the
-/// option `--escaped`.
+/// No argument can contain a zero byte, one that begins with `-` is an option, and an address is refused. Such a
+/// name becomes the option `--escaped`.
 pub(crate) fn shell_word(name: &[u8]) -> String {
-    if name.contains(&0) || name.starts_with(b"-") {
+    if name.contains(&0) || name.starts_with(b"-") || has_scheme(name) {
         return format!("--escaped='{}'", hex_escaped(name));
     }
     let is_plain = |letter: char| letter.is_alphanumeric() || "_-.,:/%@+=".contains(letter);

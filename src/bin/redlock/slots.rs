@@ -99,6 +99,11 @@ fn zone_file() -> Option<String> {
     path.starts_with('/').then(|| path.to_owned())
 }
 
+/// Checks a name that an operator has given together with a slot.
+pub(crate) fn job_name(name: &[u8]) -> Result<&str, CommandError> {
+    str::from_utf8(name).map_err(|_| CommandError("the name of a job must be UTF-8".to_owned()))
+}
+
 /// Returns the job if `lock` is the name of its lock: `once:NAME:SLOT`. The life of its record is unknown, so a
 /// missing one is judged as with `--remember forever`.
 pub(crate) fn job_of(redlock: &Redlock, lock: &str) -> Option<OnceJob> {

@@ -3,16 +3,17 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use redlock_quorum::internal::{parse_duration, printable, setting_names};
+use redlock_quorum::internal::{has_scheme, parse_duration, printable, setting_names};
 
-use crate::messages::warn;
+use crate::messages::{warn, without_secret};
 
-/// The parser repeats a refused argument as it is, also with control characters.
+/// The parser repeats a refused argument as it is, also with a password or control characters.
 pub(crate) fn escape_arguments(error: &mut clap::Error) {
     let escape = |value: &ContextValue| match value {
-        ContextValue::String(word) => Some(ContextValue::String(printable(word))),
+        ContextValue::String(word) => Some(ContextValue::String(printable(&without_secret(word)))),
         ContextValue::StyledStrs(tips) => {
-            let tips = tips.iter().map(|tip| printable(&tip.to_string()).into());
+            let words = |tip: String| tip.split(' ').map(without_secret).collect::<Vec<_>>().join(" ");
+            let tips = tips.iter().map(|tip| printable(&words(tip.to_string())).into());
             Some(ContextValue::StyledStrs(tips.collect()))
         }
         _ => None,
@@ -36,7 +37,9 @@ pub(crate) fn print(error: &clap::Error) {
     if word.starts_with('-') {
         return;
     }
-    if std::env::args_os().any(|word| word == "--cron") {
+    if has_scheme(word.as_bytes()) {
+        warn("write the servers into REDLOCK_NODES or the settings file");
+    } else if std::env::args_os().any(|word| word == "--cron") {
         warn(
             "put the whole schedule into one pair of quotes, and write -- before the program, as in: --cron '@daily UTC' -- PROGRAM",
         );

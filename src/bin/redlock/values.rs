@@ -1,16 +1,41 @@
 //! Parses and checks the values of options.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
-use redlock_quorum::internal::{MAX_PERMITS, MIN_SLOT_TIME, check_name, parse_duration};
+use redlock_quorum::internal::{MAX_PERMITS, MIN_SLOT_TIME, check_name, has_scheme, parse_duration};
 
+use crate::messages::without_secret;
 use crate::slots::LOCAL_RECORD_LIFE;
 
-/// Reads the name of a lock, a job or a slot.
+/// Messages would show the password in such a name, and the command would use other servers than the user
+/// means.
+const IS_ADDRESS: &str =
+    "this is an address, not a name: write the servers into REDLOCK_NODES or the settings file";
+
+/// Reads the name of a lock or a job that is to run.
 pub(crate) fn name(text: &str) -> Result<String, String> {
-    check_name(text).map(|()| text.to_owned()).map_err(|bound| format!("{text:?} must be {bound}"))
+    if has_scheme(text.as_bytes()) {
+        return Err(IS_ADDRESS.to_owned());
+    }
+    visible_name(text)
+}
+
+/// Reads a name that an operator asks about. Other clients can have chosen any bytes.
+pub(crate) fn existing_name(name: OsString) -> Result<OsString, String> {
+    if has_scheme(name.as_bytes()) {
+        return Err(format!(
+            "{IS_ADDRESS}. If a lock has this name, give it to status or release with --escaped"
+        ));
+    }
+    Ok(name)
+}
+
+fn visible_name(text: &str) -> Result<String, String> {
+    check_name(text)
+        .map(|()| text.to_owned())
+        .map_err(|bound| format!("{:?} must be {bound}", without_secret(text)))
 }
 
 /// Reads the name of a job. Two jobs without a name would be the same job, and only one of them would run.
@@ -27,10 +52,10 @@ pub(crate) fn slot_to_run(text: &str) -> Result<String, String> {
     if is_unexpanded(text) {
         return Err("no shell or template has replaced this text, so the program would run once, and then never again. Start redlock in a shell, or use --cron".to_owned());
     }
-    name(&slot_name(text)?)
+    visible_name(&slot_name(text)?)
 }
 
-/// Reads the slot that `status` asks for.
+/// Reads the slot that `status` or `release` asks for.
 pub(crate) fn slot_name(text: &str) -> Result<String, String> {
     if text.is_empty() {
         Err("the slot is empty, perhaps because a variable is not set".to_owned())

@@ -2,7 +2,9 @@
 
 use harness::process::{Directory, command_without_settings};
 use harness::rewriter::Rewriter;
-use harness::{Server, promptly};
+use harness::{Cluster, Server, promptly};
+
+use super::run;
 
 /// Returns all output of a `redlock list` that must fail.
 async fn refusal(variables: &[(&str, &str)], arguments: &[&str]) -> String {
@@ -31,6 +33,41 @@ async fn secret_in_place_of_a_path_is_not_shown() {
             assert!(said.contains(&format!("the {setting} {shown} cannot be read")), "{said}");
             assert!(!said.contains("HUNTER"), "{said}");
         }
+    }
+}
+
+#[tokio::test]
+async fn misplaced_address_or_variable_is_not_repeated() {
+    const URL: &str = "redis://:HUNTER@10.0.0.1";
+    const IS_ADDRESS: &str = "this is an address, not a name";
+    let cluster = Cluster::start(1).await;
+    for (line, expected_code, advice) in [
+        ("status URL", 125, "--escaped"),
+        ("status REDISS+SENTINEL://:HUNTER@a/b", 125, IS_ADDRESS),
+        ("release URL --yes", 125, IS_ADDRESS),
+        ("list URL", 125, IS_ADDRESS),
+        ("run URL -- true", 125, IS_ADDRESS),
+        ("run URL\r -- true", 125, IS_ADDRESS),
+        ("once URL --every 1h -- true", 125, IS_ADDRESS),
+        ("URL status", 125, "redis://***"),
+        ("status a URL", 125, "REDLOCK_NODES"),
+        ("status a app:HUNTER@10.0.0.1", 125, "app:***"),
+        ("status --url=URL", 125, "--url"),
+        ("status -uURL", 125, "-u"),
+        ("status --json=URL", 125, "--json"),
+        ("run a --wait URL -- true", 125, "--wait"),
+        ("once a --cron URL -- true", 125, "--cron"),
+        ("once a --slot URL\r --remember 1h -- true", 125, "--slot"),
+        ("run a PGPASSWORD=HUNTER pg_dump", 125, "PGPASSWORD=***"),
+        ("run a -- PGPASSWORD=HUNTER pg_dump", 127, "-- env NAME=VALUE PROGRAM"),
+        ("once a --every 1h -v -- PGPASSWORD=HUN/TER/HUNTER pg_dump", 127, "PGPASSWORD=***"),
+        ("run a -- URL", 127, "redis://***"),
+        ("run a -- env PGPASSWORD=HUNTER true", 0, ""),
+    ] {
+        let line = line.replace("URL", URL);
+        let (code, output, error) = run(&cluster, &line.split(' ').collect::<Vec<_>>()).await;
+        assert!(code == expected_code && error.contains(advice), "{line}: {code} {error}");
+        assert!(!(output + &error).contains("HUN"), "{line}: {error}");
     }
 }
 

@@ -199,3 +199,16 @@ async fn release_of_a_slot_fails_if_a_server_may_have_its_record() {
         assert!(code == 0 && output.contains("nothing to delete"), "{output}{error}");
     }
 }
+
+#[tokio::test]
+async fn release_with_a_slot_lets_only_that_slot_run_again() {
+    let cluster = Cluster::start(1).await;
+    let has_run = async |slot| {
+        let line = ["once", "db:fill", "--slot", slot, "--remember", "forever", "--", "echo", "ran"];
+        run(&cluster, &line).await.1 == "ran\n"
+    };
+    assert!(has_run("v:1").await && has_run("v2").await);
+    let (code, output, _) = run(&cluster, &["release", "db:fill", "--slot", "v:1", "--yes"]).await;
+    assert!(code == 0 && output.contains("can run again"), "{output}");
+    assert!(has_run("v:1").await && !has_run("v2").await);
+}
