@@ -151,7 +151,7 @@ pub enum Loss {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Loss::Expired => "no majority of the nodes confirmed a renewal in time",
+            Loss::Expired => "no renewal was confirmed in time",
             Loss::HoldAtMost => "it was held for as long as hold_at_most allows",
             Loss::KeysGone => "its keys were deleted, or too many nodes have lost them",
         })

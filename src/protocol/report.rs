@@ -19,7 +19,10 @@ pub struct Report {
 }
 
 impl Report {
-    pub(crate) fn new(quorum: Quorum, nodes: Arc<[NodeReport]>) -> Self {
+    pub(crate) fn new(quorum: Quorum, mut nodes: Arc<[NodeReport]>) -> Self {
+        if let [node] = Arc::make_mut(&mut nodes) {
+            node.is_only_node = true;
+        }
         Report { quorum, nodes, key: None }
     }
 
@@ -32,13 +35,22 @@ impl Report {
         self.key.as_ref()
     }
 
+    /// The messages about one server speak of no votes and no majority.
+    pub(crate) fn has_one_node(&self) -> bool {
+        self.nodes.len() == 1
+    }
+
     /// Returns why a question has no quorum. A node that refuses it, or cannot vote yet, has answered.
     pub(crate) fn why_no_quorum(&self) -> &'static str {
         let refused = self.count(|answer| matches!(answer.reply, Answer::Unknown(Unknown::Refused(_))));
         let replied = self.count(|answer| !matches!(answer.reply, Answer::Unknown(_)));
+        let waits = self.nodes.iter().any(NodeReport::waits);
         match refused + replied >= self.majority() {
+            true if refused > 0 && self.has_one_node() => "the server refused the command",
+            true if waits && self.has_one_node() => "the server may have lost locks",
+            _ if self.has_one_node() => "the server did not answer",
             true if refused > 0 => "too many nodes refused the command",
-            true if self.nodes.iter().any(NodeReport::waits) => "too few nodes can vote yet",
+            true if waits => "too few nodes can vote yet",
             _ => "no majority of the nodes answered",
         }
     }
@@ -144,6 +156,13 @@ impl fmt::Display for Report {
         if f.alternate() {
             return self.list(f);
         }
+        if let Some(key) = &self.key {
+            write!(f, "{key:?} on ")?;
+        }
+        if let [node] = &*self.nodes {
+            let what = node.problem(&self.nodes).unwrap_or_else(|| node.reply_in_words());
+            return write!(f, "{}: {what}", node.name);
+        }
         let mut kinds: Vec<(&str, usize)> = Vec::new();
         for node in &*self.nodes {
             let kind = node.said.kind();
@@ -154,11 +173,7 @@ impl fmt::Display for Report {
         }
         let counts: Vec<_> = kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let (nodes, majority) = (self.quorum.nodes(), self.quorum.majority());
-        let noun = if nodes == 1 { "node" } else { "nodes" };
-        if let Some(key) = &self.key {
-            write!(f, "{key:?} on ")?;
-        }
-        write!(f, "{nodes} {noun}: {} (majority {majority})", counts.join(", "))?;
+        write!(f, "{nodes} nodes: {} (majority {majority})", counts.join(", "))?;
         self.problems().iter().try_for_each(|(problem, nodes)| write!(f, "; {}: {problem}", nodes.join(", ")))
     }
 }
@@ -190,6 +205,7 @@ pub struct NodeReport {
     ready_in: Option<Duration>,
     waits_because: Option<Arc<str>>,
     timing: Timing,
+    is_only_node: bool,
 }
 
 /// When a round has stopped waiting for a node. This decides the remedy for a timeout.
@@ -215,6 +231,7 @@ impl NodeReport {
             ready_in,
             waits_because: None,
             timing: Timing::AtDeadline,
+            is_only_node: false,
         }
     }
 
@@ -230,6 +247,7 @@ impl NodeReport {
             ready_in: None,
             waits_because: None,
             timing: Timing::AtDeadline,
+            is_only_node: false,
         }
     }
 
@@ -280,7 +298,7 @@ impl NodeReport {
 
     /// Returns what to do if the node did not vote.
     pub(crate) fn advice(&self) -> &'static str {
-        self.unknown().map_or("wait until the node can vote", Unknown::remedy)
+        self.unknown().map_or("wait until the node grants locks", Unknown::remedy)
     }
 
     fn unknown(&self) -> Option<&Unknown> {
@@ -331,16 +349,26 @@ impl NodeReport {
 
     /// The reply in words, for example `granted, after 1.2ms`.
     pub fn in_words(&self) -> String {
+        let vote = self.verb();
         match (self.ready_in, self.after) {
-            (Some(left), _) => format!("cannot vote yet ({left:.1?} left, {})", self.why_it_waits()),
+            (Some(left), _) => format!("cannot {vote} yet ({left:.1?} left, {})", self.why_it_waits()),
             (None, Some(after)) if self.waits() => {
-                format!("cannot vote yet ({}), after {after:.1?}", self.why_it_waits())
+                format!("cannot {vote} yet ({}), after {after:.1?}", self.why_it_waits())
             }
             (None, Some(after)) if !matches!(self.unknown(), Some(Unknown::NotConnected(_))) => {
-                format!("{}, after {after:.1?}", self.said.in_words())
+                format!("{}, after {after:.1?}", self.reply_in_words())
             }
-            _ => self.said.in_words(),
+            _ => self.reply_in_words(),
         }
+    }
+
+    fn reply_in_words(&self) -> String {
+        self.unknown().map_or_else(|| self.said.kind().replace("vote", self.verb()), Unknown::to_string)
+    }
+
+    /// What a message says that this node can do. The user of one server need not know about votes.
+    pub(crate) fn verb(&self) -> &'static str {
+        if self.is_only_node { "grant locks" } else { "vote" }
     }
 }
 
@@ -359,13 +387,6 @@ pub(crate) enum NodeReply {
 }
 
 impl NodeReply {
-    fn in_words(&self) -> String {
-        match self {
-            NodeReply::Answer(NodeAnswer { reply: Answer::Unknown(unknown), .. }) => unknown.to_string(),
-            _ => self.kind().to_owned(),
-        }
-    }
-
     /// Returns the kind of the reply, without details.
     fn kind(&self) -> &'static str {
         let answer = match self {

@@ -77,7 +77,7 @@ impl ElectionState {
                 "is new or has restarted; wait_for_an_operator needs a client that runs for max_ttl, and may need bootstrap, which is safe only while no client holds a lock"
             }
             FencingAfterDataLoss::TrustTheClock if rest.is_zero() => {
-                "has ended its wait, but needs a majority that replies, right clocks, and no node that has had other settings within max_ttl"
+                "has ended its wait, but needs replies from enough nodes, right clocks, and no node that has had other settings within max_ttl"
             }
             FencingAfterDataLoss::TrustTheClock => {
                 let why = "is new, has restarted or has new settings, and waits for max_ttl";
@@ -96,16 +96,16 @@ impl ElectionState {
         }
     }
 
-    pub(super) fn in_words(&self) -> String {
+    pub(super) fn in_words(&self, vote: &str) -> String {
         match self {
-            ElectionState::Votes => "can vote".to_owned(),
-            ElectionState::Ready => format!("cannot vote yet: {READY}"),
+            ElectionState::Votes => format!("can {vote}"),
+            ElectionState::Ready => format!("cannot {vote} yet: {READY}"),
             ElectionState::Waits { why, ready_in: Some(rest) } => {
-                format!("cannot vote yet ({rest:.1?} left): {why}")
+                format!("cannot {vote} yet ({rest:.1?} left): {why}")
             }
-            ElectionState::Waits { why, ready_in: None } => format!("cannot vote yet: {why}"),
-            ElectionState::OtherSettings(_) => "cannot vote: has the settings of other clients".to_owned(),
-            ElectionState::Unavailable(why) => format!("cannot vote: {why}"),
+            ElectionState::Waits { why, ready_in: None } => format!("cannot {vote} yet: {why}"),
+            ElectionState::OtherSettings(_) => format!("cannot {vote}: has the settings of other clients"),
+            ElectionState::Unavailable(why) => format!("cannot {vote}: {why}"),
         }
     }
 }

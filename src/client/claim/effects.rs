@@ -90,7 +90,7 @@ impl ActiveClaim {
         if is_gone && self.end_hold(Some(Loss::KeysGone)) {
             warn!(?key, "lock lost: its keys were gone before the release");
         } else if self.is_release_unconfirmed() {
-            warn!(?key, "release not confirmed by a majority: the lock may stay until it expires");
+            warn!(?key, "release not confirmed: the lock may stay until it expires");
         } else {
             debug!(?key, ?outcome, "lock released");
         }

@@ -32,7 +32,7 @@ pub(crate) use self::status::WRONG_CLOCK;
 
 /// Why a node cannot vote for fenced locks yet.
 const MARKER_IS_MISSING: &str =
-    "is new, or may have lost fencing tokens in a restart, a failover or a slot migration";
+    "is new, or may have lost fencing tokens in a restart, flush, failover or slot move";
 
 /// Node recovery for one namespace. It lives as long as the client, but has a task only while nodes wait.
 pub(crate) struct NodeRecovery {

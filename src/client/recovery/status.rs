@@ -119,7 +119,7 @@ impl NodeStatus {
             return;
         }
         if before == NodeStatus::CanVote {
-            warn!(%node, %namespace, "node cannot vote for fenced locks: it may have lost fencing tokens");
+            warn!(%node, %namespace, "node cannot grant fenced locks: it may have lost fencing tokens");
         }
         match self {
             NodeStatus::Blocked(Obstacle::WrongToken(other)) => error!(
@@ -131,7 +131,7 @@ impl NodeStatus {
                 %node,
                 %namespace,
                 reason = remedy(obstacle, config).as_deref(),
-                "node cannot vote for fenced locks: too few other nodes know the last fencing token (see fencing_after_data_loss)"
+                "node cannot grant fenced locks: too few other nodes know the last fencing token (see fencing_after_data_loss)"
             ),
             NodeStatus::CanVote | NodeStatus::Waits => {}
         }
@@ -156,7 +156,7 @@ pub(super) fn remedy(obstacle: Obstacle, config: &LockConfig) -> Option<String> 
             name(node)
         )),
         Obstacle::OtherSettings(node) => Some(format!(
-            "cannot vote while {} has the settings of other clients: use the same settings in all clients, wait until every process with the old ones has ended, then call reconfigure (see docs/operations.md#changing-the-servers)",
+            "cannot grant fenced locks while {} has the settings of other clients: use the same settings in all clients, wait until every process with the old ones has ended, then call reconfigure (see docs/operations.md#changing-the-servers)",
             name(node)
         )),
     }

@@ -102,7 +102,7 @@ impl fmt::Display for WaitCause {
             OtherServer => f.write_str("not the same server as before"),
             Started(uptime) => write!(f, "started {} s before this client connected", uptime.as_secs()),
             Restarted(uptime) => write!(f, "restarted {} s before this client connected", uptime.as_secs()),
-            Witness(Loss::Unknown) => f.write_str("has no old ledger: the namespace is new, or has lost its data"),
+            Witness(Loss::Unknown) => f.write_str("has no old ledger: the namespace is new, or was flushed or deleted"),
             Witness(Loss::Seen) => f.write_str("has lost its ledger, in a flush or by eviction"),
             EvictedLedger => f.write_str("has no old ledger, and may have evicted one"),
         }

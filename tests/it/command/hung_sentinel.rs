@@ -51,7 +51,7 @@ async fn extra_lengthy_verbose_run_explains_the_wait_for_a_restarted_master() {
         watched.master.restart_empty().await;
         let has_aged = async || watched.master.info("server", "uptime_in_seconds").await != "0";
         until("the rest of the wait is shorter than that for a Sentinel", has_aged).await;
-        messages(command(&watched, "run job -v -- true")).await.contains("too few servers can vote yet")
+        messages(command(&watched, "run job -v -- true")).await.contains("Redis may have lost locks")
     })
     .await;
 }
@@ -65,7 +65,7 @@ async fn long_wait_is_explained_before_the_command_gives_up() {
         let mut command = command(&watched, "run job --wait 4800ms -- true");
         command.env("REDLOCK_MAX_TTL", "100s");
         let output = promptly(command.output()).await.expect("started");
-        String::from_utf8_lossy(&output.stderr).contains("still waits, because too few servers can vote")
+        String::from_utf8_lossy(&output.stderr).contains("still waits, because the server cannot grant locks")
     })
     .await;
 }

@@ -80,7 +80,7 @@ async fn wrong_command_line_gets_advice_for_its_mistake() {
         ("once a --slot 1 --remember 999ms -- true", "'--remember <TIME>': must be at least 1s", "every"),
         ("status a --every 0", "'--every <TIME>': must be at least 1s", "0ns"),
         ("status a --slot=", "the slot is empty", "free"),
-        ("status --slot 1", "required", "can vote"),
+        ("status --slot 1", "required", "can grant"),
         ("status a --slot 1 --at-most 2", "cannot be used with", "permits"),
         ("run a --at-most 400 -- true", "'--at-most <N>': must be a number from 1 to 256", "permits"),
     ] {

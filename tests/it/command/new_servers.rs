@@ -25,7 +25,8 @@ async fn typed(server: &Server, arguments: &str, on_terminal: bool) -> (Option<i
 
 #[tokio::test]
 async fn extra_lengthy_wait_for_a_new_server_is_explained_only_to_a_person() {
-    let server = Server::start_new(&[]).await;
+    // After the `SCAN` of `list`, `status` would find a ledger that is a few milliseconds too young.
+    let (server, listed) = tokio::join!(Server::start_new(&[]), Server::start_new(&[]));
     let silent = [
         "run a -- echo ran",
         "run b -n -- echo ran",
@@ -33,12 +34,18 @@ async fn extra_lengthy_wait_for_a_new_server_is_explained_only_to_a_person() {
         "run d --wait 25s -- echo ran",
         "once e --every 1h -- echo ran",
     ];
-    let explained = [("run f -v -- true", false), ("run g -- true", true), ("status", true), ("list", true)];
+    let explained = [
+        (&server, "run f -v -- true", false),
+        (&server, "run g -- true", true),
+        (&server, "status", true),
+        (&listed, "list", true),
+    ];
     let (silent_ends, explained_ends) =
         tokio::join!(join_all(silent.map(|arguments| typed(&server, arguments, false))), async {
             // `status` only reads. If it came first, its wait would end before that of the ledger.
             until("the ledger begins", async || server.type_in("EXISTS redlock#held").await).await;
-            join_all(explained.map(|(arguments, on_terminal)| typed(&server, arguments, on_terminal))).await
+            join_all(explained.map(|(server, arguments, on_terminal)| typed(server, arguments, on_terminal)))
+                .await
         },);
     assert_eq!(silent_ends, vec![(Some(0), "ran\n".to_owned()); silent.len()]);
     for (code, text) in explained_ends {
@@ -81,7 +88,7 @@ async fn time_limit_counts_an_outage_during_the_wait_for_a_new_server() {
     let command = command.args(["run", "a", "-v", "--wait", "2s", "--", "true"]).kill_on_drop(true).spawn();
     let mut command = command.expect("started");
     let mut messages = BufReader::new(command.stderr.take().expect("a pipe")).lines();
-    assert!(next_message(&mut messages).await.contains("too few servers can vote"));
+    assert!(next_message(&mut messages).await.contains("Redis may have lost locks"));
     server.kill();
     let status = soon(Duration::from_secs(10), command.wait()).await.expect("started");
     assert_eq!(status.code(), Some(125));

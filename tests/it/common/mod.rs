@@ -122,7 +122,7 @@ pub(crate) async fn end_of_wait(mutex: Mutex) -> Instant {
 
 /// Lets all nodes vote for fenced locks. One `bootstrap` leaves out a node that is slow, or still connecting.
 pub(crate) async fn bootstrap_all(redlock: &Redlock) {
-    let all_vote = |report: Report| report.nodes().iter().all(|node| node.in_words().starts_with("can vote"));
+    let all_vote = |report: Report| report.nodes().iter().all(|node| node.in_words().starts_with("can "));
     let bootstrap = async || promptly(redlock.bootstrap()).await.is_ok_and(all_vote);
     until("a bootstrap of all nodes", bootstrap).await;
 }

@@ -208,7 +208,7 @@ async fn replica_gives_a_warning_and_no_wait() {
     let [finding] = diagnosis.findings() else { panic!("{diagnosis:#}") };
     assert_eq!((finding.severity(), diagnosis.voting()), (Severity::Warning, 1), "{diagnosis:#}");
     assert_eq!(finding.what(), "has appendfsync_always, and replicas: 1");
-    assert!(!finding.advice().contains("cannot vote until"), "{diagnosis:#}");
+    assert!(!finding.advice().contains("grants no locks"), "{diagnosis:#}");
 
     let without_option = connected(over([server.address()])).await.diagnose().await;
     assert!(without_option.to_string().ends_with(&format!("notice: {}: replicas: 1", server.address())));

@@ -126,7 +126,7 @@ async fn holder_on_a_server_that_becomes_a_replica_connects_again() {
 }
 
 async fn until_reconnected_to_a_replica(redlock: &Redlock) {
-    let is_replica = |trouble: &str| trouble.contains("only a master can vote");
+    let is_replica = |trouble: &str| trouble.contains("only a master can grant locks");
     until("a new connection", async || redlock.diagnose().await.nodes()[0].trouble().is_some_and(is_replica))
         .await;
 }

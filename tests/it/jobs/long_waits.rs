@@ -108,7 +108,7 @@ async fn waiter_that_sleeps_until_the_record_is_gone_fails() {
     sleep(12 * MINUTE).await;
     let waited = waiter.await;
     assert!(is_unknown(&waited), "{waited:?}");
-    assert!(format!("{waited:?}").contains("no reply from a quorum for 721s"), "{waited:?}");
+    assert!(format!("{waited:?}").contains("could not reach the servers for 721s"), "{waited:?}");
 }
 
 /// The simulated clock starts 22 s before a full minute, so the third time after that slot's is 202 s away.

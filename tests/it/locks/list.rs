@@ -189,7 +189,7 @@ async fn list_needs_only_scan_besides_the_documented_permissions() {
     let redlock = cluster.redlock().await;
     let _guard = redlock.mutex("a").await.expect("free");
     let error = failure(&redlock).await;
-    assert!(error.starts_with("too many nodes refused") && error.contains("needs +scan"), "{error}");
+    assert!(error.starts_with("the server refused") && error.contains("needs +scan"), "{error}");
     cluster.servers[0].type_in::<()>("ACL SETUSER locks +scan").await;
     assert_eq!(listed(&redlock, "").await, ["a 1"]);
 }

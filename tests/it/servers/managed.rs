@@ -237,7 +237,7 @@ async fn role_other_than_master_never_votes() {
     const IN_HELLO: &[(&str, &str)] = &[("master\r", "backup\r"), ("role:", "hide:")];
     let server = Server::start().await;
     for (rules, role) in [(IN_INFO, "active-replica"), (IN_HELLO, "backup")] {
-        let cause = format!("has the role {role}: only a master can vote");
+        let cause = format!("has the role {role}: only a master can grant locks");
         let service = Rewriter::before(&server, rules).await;
         match promptly(over([service.address()]).connect()).await {
             Err(ConnectError::Unfit { nodes }) => assert_eq!(nodes[0].1, cause),

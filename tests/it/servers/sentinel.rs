@@ -432,7 +432,7 @@ async fn status_with_separate_groups_of_sentinels_fails() {
         let advice = text.lines().skip_while(|line| !line.contains("separate groups")).nth(1);
         assert_leads_to_the_manual(advice.expect("a line of advice"));
     };
-    fails_with("can vote, answered").await;
+    fails_with("can grant locks, answered").await;
     two.sentinels[1].type_in::<()>("SENTINEL REMOVE mymaster").await.expect("an operator");
     fails_with("2 of 3 Sentinels must confirm").await;
 }

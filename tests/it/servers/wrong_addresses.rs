@@ -65,7 +65,7 @@ async fn replica_cannot_vote() {
     promptly(cluster.builder().connect()).await.expect("two masters");
     cluster.servers[2].kill();
     let replicas = unfit(cluster.builder().connect()).await;
-    let reason = "is a replica, and only a master can vote (list its Sentinels as \
+    let reason = "is a replica, and only a master can grant locks (list its Sentinels as \
                   redis+sentinel://host1,host2/MASTER_NAME, or else the master itself; behind a proxy, a \
                   failover can give two holders)";
     assert_eq!(replicas, [(cluster.servers[1].address(), reason.to_owned())]);
