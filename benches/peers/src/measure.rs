@@ -1,5 +1,6 @@
 //! Runs the processes that `work.rs` describes, and collects their calls.
 
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -60,6 +61,7 @@ impl Case {
     }
 
     /// Returns the turns of each peer. The peers alternate, so that a slow period of the machine affects all.
+    /// Without Go, its libraries get no turns.
     pub async fn rounds<const N: usize>(
         self,
         network: &mut Network,
@@ -70,7 +72,9 @@ impl Case {
         for round in 0..rounds {
             for position in 0..N {
                 let peer = (position + round) % N;
-                turns[peer].push(self.turn(network, peers[peer]).await?);
+                if program_of(peers[peer])?.exists() {
+                    turns[peer].push(self.turn(network, peers[peer]).await?);
+                }
             }
         }
         Ok(turns)
@@ -124,13 +128,15 @@ impl Case {
     }
 }
 
+fn program_of(peer: Peer) -> Result<PathBuf> {
+    match peer {
+        Peer::Redsync { .. } | Peer::Rueidislock | Peer::Redislock => Ok("target/go-peers".into()),
+        Peer::Mutex | Peer::BareMutex | Peer::Fenced | Peer::Rslock { .. } => Ok(std::env::current_exe()?),
+    }
+}
+
 fn spawn(order: &Order) -> Result<Child> {
-    let mut command = match order.peer {
-        Peer::Redsync { .. } | Peer::Rueidislock | Peer::Redislock => Command::new("target/go-peers"),
-        Peer::Mutex | Peer::BareMutex | Peer::Fenced | Peer::Rslock { .. } => {
-            Command::new(std::env::current_exe()?)
-        }
-    };
+    let mut command = Command::new(program_of(order.peer)?);
     command.arg("--work").arg(serde_json::to_string(order)?);
     Ok(command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?)
 }

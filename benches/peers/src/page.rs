@@ -1,9 +1,9 @@
-//! Formats results, and writes them into `docs/performance.md`.
+//! Formats results, and writes them into `benches/README.md`.
 
 use std::error::Error;
 use std::process::Command;
 
-const PAGE: &str = "../../docs/performance.md";
+const PAGE: &str = "../README.md";
 const END: &str = "<!-- End of the results. -->";
 
 /// Replaces what is between the comment with this name and the next [`END`].

@@ -1,4 +1,4 @@
-//! The tables of `docs/performance.md`: their rows, the peers in each, and their cells.
+//! The tables of `benches/README.md`: their rows, the peers in each, and their cells.
 
 use std::time::Duration;
 
@@ -209,7 +209,7 @@ async fn network_cells(case: Case, network: &mut Network) -> Result<(Vec<String>
     let limit = case.load.callers() as f64 / (2.0 * median(round_trips));
     let percent = (100.0 * median_rate(&ours) / limit).round() as u32;
     let cell = |turns| format!("{} ({}){}", short(median_rate(turns)), percentile_99(turns), failures(turns));
-    Ok((vec![short(limit), format!("{percent} %"), cell(&ours), cell(&rslock), cell(&redsync)], percent))
+    Ok((vec![short(limit), format!("{percent} %"), cell(&ours), cell(&rslock), if_run(&redsync, cell)], percent))
 }
 
 fn contention_cases() -> Vec<Case> {
@@ -247,7 +247,7 @@ async fn contention_cells(case: Case, network: &mut Network) -> Result<(Vec<Stri
     let rslock = better(case.rounds(network, 1, rslock).await?, in_use);
     let redsync = better(case.rounds(network, 1, redsync).await?, in_use);
     let cell = |turns| format!("{:.0} % ({}){}", in_use(turns), longest_wait(turns), failures(turns));
-    Ok((vec![cell(&mutex), cell(&fenced), cell(&rslock), cell(&redsync)], remark))
+    Ok((vec![cell(&mutex), cell(&fenced), cell(&rslock), if_run(&redsync, cell)], remark))
 }
 
 /// Says how well our mutex keeps the order of its waiters, and what that costs.
@@ -299,7 +299,7 @@ async fn process_cells(case: Case, network: &mut Network) -> Result<Vec<String>>
         case.rounds(network, PAIRS, [Peer::Mutex, Peer::Rueidislock, Peer::Redislock]).await?;
     let mut cells = vec![rate_and_wait(&ours)];
     for other in others {
-        cells.extend([rate_and_wait(&other), ratio(&ours, &other)]);
+        cells.extend([if_run(&other, rate_and_wait), if_run(&other, |other| ratio(&ours, other))]);
     }
     Ok(cells)
 }
@@ -331,6 +331,10 @@ fn redsync(layout: Layout, fail_fast: bool, max_backoff: u64) -> Peer {
     Peer::Redsync { fail_fast, max_backoff, timeout }
 }
 
+fn if_run<'a>(turns: &'a [Turn], cell: impl Fn(&'a [Turn]) -> String) -> String {
+    if turns.is_empty() { "not run".to_owned() } else { cell(turns) }
+}
+
 fn rate_and_wait(turns: &[Turn]) -> String {
     format!("{} ({}){}", short(median_rate(turns)), longest_wait(turns), failures(turns))
 }
@@ -343,5 +347,5 @@ fn ratio(ours: &[Turn], other: &[Turn]) -> String {
 
 /// Chooses between two settings of one library.
 fn better([one, other]: [Vec<Turn>; 2], score: impl Fn(&[Turn]) -> f64) -> Vec<Turn> {
-    if score(&one) >= score(&other) { one } else { other }
+    if one.is_empty() || score(&one) >= score(&other) { one } else { other }
 }
