@@ -17,6 +17,14 @@
 //! Unless it is clean, each vote and each read of a record returns a [`Doubt`]. A vote then counts if the ledger
 //! is `max_ttl` old, and a missing record if the ledger is older than the record could be. A flush leaves a
 //! clean ledger behind, so votes also need the [witness](super::voter::witness).
+//!
+//! # Design
+//!
+//! * Locks keep their keys, for other clients and for key tracking.
+//! * Fields do not expire, so some new shadows sample a few fields, and sweep further if one has ended. So do
+//!   clients every 5 s, which keeps their ledger and marker recently used.
+//! * A record begins with a plain `SET`, which survives a restart even if the user `default` lacks
+//!   permissions.
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@
 //! The keys of a dead holder look like those of a live one, until they expire. Only a live holder moves their
 //! expiry, or deletes them before it. In doubt, the holder does not count as alive: a job would be skipped
 //! although nobody runs it.
+//!
+//! Each comparison of expiries allows for the round trip and for drift. A call in doubt tries the lock again,
+//! because the record still prevents a second success.
 
 use std::time::Duration;
 

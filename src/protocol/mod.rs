@@ -45,6 +45,21 @@
 //!
 //! The same is true for an [extension](claim::held). It needs a majority of nodes on which the key has always
 //! existed, and their answers must arrive before the lease ends.
+//!
+//! # Invariants
+//!
+//! * The validity of a lock starts before the first command is sent.
+//! * Each attempt has its own random value.
+//! * A claim's commands are first sent in the order of its actions. A release always follows the `SET` that
+//!   it undoes.
+//! * The task of a node repeats only releases, and commands that the server has refused. A refused command
+//!   has changed nothing, except that a batch may have renewed some of its keys.
+//! * A missing reply is not a refusal. The node may still execute the command later.
+//! * A lost lock never becomes valid again.
+//! * A reply of a node that cannot vote yet is never a vote for a new lock. Such a node can still renew the
+//!   keys that it has kept.
+//! * A node accepts a fencing token only while the key of the same claim exists, and only if it exceeds that
+//!   lock's earlier tokens.
 
 pub mod claim;
 pub mod event;

@@ -18,6 +18,20 @@
 //!
 //! The waiters for a permit get no reservation, because each of them is in the lists of all permits. Their
 //! notification is only a hint.
+//!
+//! A window lasts about 100 ms plus two round trips of its waiter, and at most 2 s, because that waiter may
+//! be paused. A waiter without a recorded poll, such as one of version 0.2, stays in the list.
+//!
+//! A notification is never a vote: Pub/Sub also travels through replicas and cluster members, so its sender
+//! is unknown. All waiters also poll at least once per second, in case it is lost.
+//!
+//! # Split votes
+//!
+//! If a node denies an attempt and then notifies the waiter, the attempt asks it again, because a roll-back
+//! would give up the other votes. Once a quorum has answered a poll, or has split its votes on an attempt,
+//! the other nodes get only as much time again, and at least 2 ms. So a split does not wait for a hung node.
+//! An old key can make a slow node necessary. So a waiter stops this after two such attempts, which then
+//! delay it by a few round trips. A try always waits.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! How a client with several callers shares one lock with other clients. None of this affects safety.
+//! Only one caller at a time asks the nodes. The next one sends its `SET` right behind the release, which
+//! saves a round trip.
 //!
 //! **Place.** The place of a client in the wait lists counts from the arrival of its first waiting caller, or
 //! from its last turn if that is later. It stays while any caller waits, so callers that give up do not send

@@ -5,17 +5,15 @@
 
 use crate::node::facts::SentinelFacts;
 
-pub(super) const SEPARATE_GROUPS_ADVICE: &str =
-    "clients that use different masters can hold the same lock: see docs/failover.md#warnings";
+pub(super) const SEPARATE_GROUPS_ADVICE: &str = "clients that use different masters can hold the same lock: see deploy/runbook.md#warnings-about-sentinels";
 
-pub(super) const SHARED_ID_ADVICE: &str =
-    "unless these addresses lead to one Sentinel, a failover may lack votes: see docs/failover.md#warnings";
+pub(super) const SHARED_ID_ADVICE: &str = "unless these addresses lead to one Sentinel, a failover may lack votes: see deploy/runbook.md#warnings-about-sentinels";
 
 const OTHER_ADDRESS_ADVICE: &str = "this is normal during a failover. If it lasts, clients cannot count this \
-    Sentinel towards a majority: see docs/failover.md#warnings";
+    Sentinel towards a majority: see deploy/runbook.md#warnings-about-sentinels";
 
 const MASTER_DOWN_ADVICE: &str = "this is normal for a moment after an outage, or during a failover. If it \
-    lasts, a failover may not happen when the master fails: see docs/failover.md#warnings";
+    lasts, a failover may not happen when the master fails: see deploy/runbook.md#warnings-about-sentinels";
 
 /// Returns a warning and advice for each Sentinel that disagrees about the `master`, which a majority has
 /// confirmed.

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use crate::node::facts::{SentinelFacts, SentinelOpinion, ServerInfo};
 
 pub(super) const SENTINEL_ADVICE: &str = "if this lasts, a failover may not happen, and the next failure of a \
-    Sentinel can stop all locks on this node: see docs/failover.md#warnings";
+    Sentinel can stop all locks on this node: see deploy/runbook.md#warnings-about-sentinels";
 
 pub(super) const REPLICA_ADVICE: &str = "this is normal for a moment after a failover or a restart. If it \
-    lasts, a failure of the master stops all locks on this node: see docs/failover.md#warnings";
+    lasts, a failure of the master stops all locks on this node: see deploy/runbook.md#warnings-about-sentinels";
 
 /// A single Sentinel is for development.
 pub(super) fn wants_failover(sentinels: &SentinelFacts) -> bool {

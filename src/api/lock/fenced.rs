@@ -25,13 +25,12 @@ use crate::protocol::fencing::token::FencingToken;
 /// * The first fenced lock in a namespace waits for `max_ttl`, too.
 /// * All clients of a namespace must use the same node addresses in the same order, and the same `max_ttl`.
 ///   The nodes refuse other clients with [`AcquireError::Refused`], but
-///   [not in every case](crate::guide::guarantees#wrong-clocks-and-wrong-lists-of-servers). A single server
+///   [not in every case](crate::FencingAfterDataLoss::TrustTheClock). A single server
 ///   may have several direct addresses.
 /// * The Redis user needs the ACL permissions for `INFO` and `TIME`.
 ///
-/// The nodes do not detect `DEL`, a clock that steps forward during their wait, a proxy that
-/// hides a switch to a replica, or a snapshot that is restored into a running server. Each of these
-/// [can give two holders](crate::guide::guarantees#ways-to-get-two-holders).
+/// A token protects your store, but does not prevent
+/// [two holders](crate::guide::guarantees#ways-to-get-two-holders).
 ///
 /// A plain and a fenced mutex on the same resource exclude each other. After
 /// [`force_release`](FencedMutex::force_release), the next fenced holder gets a larger token, so your store
@@ -139,7 +138,7 @@ impl FencedGuard {
     /// Pass it to your store with each read and write. If too few nodes certainly know the largest token, new
     /// ones [follow the clocks](crate::FencingAfterDataLoss). They can go back if a node has lost data and a
     /// clock is wrong, or if a client has a wrong list of servers. **Both cases can also give two holders:**
-    /// see the [causes and the remedy](crate::guide::guarantees#wrong-clocks-and-wrong-lists-of-servers).
+    /// see the [causes and the remedy](crate::FencingAfterDataLoss::TrustTheClock).
     #[doc(alias = "token")]
     pub fn fencing_token(&self) -> FencingToken {
         self.token

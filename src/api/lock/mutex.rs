@@ -41,6 +41,30 @@ use crate::error::{AcquireError, InspectError};
 ///
 /// [Before production](crate::guide::production) lists the common mistakes.
 ///
+/// # Order of waiters
+///
+/// Waiters get the lock [in order](crate::guide::guarantees#order-of-waiters). A distant waiter gets its
+/// turn, and so slows the others. A paused first waiter delays them by up to about 1 s, and each further one
+/// by its reservation of about 100 ms. A waiter that has been silent for about 3 s delays nobody, and regains
+/// its place when it returns. A dead one costs nothing once the servers have closed its connections, unless
+/// it had no notifications.
+///
+/// The order has these exceptions:
+///
+/// * Callers of one client hand the lock to each other up to 16 times, or for 100 ms, while other clients
+///   wait.
+/// * A client that needs under 0.5 ms to acquire, hold, release and come back may keep taking the lock for 5
+///   ms. If it stays away for 1 ms, the lock goes on. If it exits then without `shutdown`, the waiters notice
+///   within 1 s.
+/// * A lock that ends by time, as at its expiry, after `hold_at_least` or after a paused waiter's
+///   reservation, is free for a moment, so a new caller can overtake the waiters.
+/// * In the first two round trips of a client's first wait, each server places it by its own clock. If these
+///   clocks differ, it can overtake then.
+/// * For permits and readers, a release only notifies a waiter, which another client can overtake.
+/// * Without the [ACL permissions](crate::guide::servers#acl-permissions) for wait lists, waiters poll in no
+///   order, and can starve. If only notifications are missing, they poll, but keep their order.
+/// * Clients of another library can starve on a busy lock, but never become a second holder for that reason.
+///
 /// # Futures and settings
 ///
 /// The futures of a mutex do not borrow it. So you can write `redlock.mutex("a").acquire()` in a `select!`,

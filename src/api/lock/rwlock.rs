@@ -14,7 +14,7 @@ use crate::client::request::Access;
 /// side, with all its settings and calls: await it, or call `run` or `try_acquire`.
 ///
 /// * Readers and writers wait in one queue, and a writer at its head keeps out new readers. So by default,
-///   neither side starves, within the limits of [that order](crate::guide::guarantees#order-of-waiters).
+///   neither side starves, within the limits of [that order](crate::Mutex#order-of-waiters).
 /// * **Do not nest reads.** The second one can wait behind a writer, which waits for the first. There is no
 ///   upgrade or downgrade, either.
 /// * A [mutex](crate::Redlock::mutex) with the same name is a writer.

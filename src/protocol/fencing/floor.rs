@@ -30,17 +30,28 @@ pub enum FencingAfterDataLoss {
     /// * While a node is down, new and restarted nodes may be unable to vote until it is back, or until you
     ///   call [`bootstrap`](crate::Redlock::bootstrap).
     /// * The client measures the wait of a restarted node on its own clock. So one client of fenced locks or
-    ///   elections must keep running for `max_ttl` after each restart.
+    ///   elections must keep running for `max_ttl` after each restart, which a cron job does not.
     /// * If a restarted node has stored the settings of a misconfigured client, call
     ///   [`reconfigure`](crate::Redlock::reconfigure).
     WaitForAll,
     /// When a majority has answered, and no node has other settings. All must answer if the clock of a node
     /// is more than 10 minutes ahead of the client's. A restarted node measures its wait on its own clock.
     ///
-    /// This keeps elections available. But **a wrong clock after a loss of data, or a wrong list of nodes,
-    /// can give two holders, and tokens that go back.** The
-    /// [manual](crate::guide::guarantees#wrong-clocks-and-wrong-lists-of-servers) has both cases, and the
-    /// risks that remain with [`WaitForAll`](Self::WaitForAll).
+    /// This keeps elections available, but is unsafe in three cases:
+    ///
+    /// * A server loses data, or restarts from an old disk, and its clock steps forward during its wait. It
+    ///   votes too early, which **can give two holders.**
+    /// * A server loses data or restarts from an old disk, the others that know the last token are down, and
+    ///   any server's clock is off by a few seconds. The next token can be smaller than an earlier one.
+    /// * A client lists C D E instead of A B C. D and E are new, and C, which would refuse the client, is
+    ///   silent. The client forms its own quorum, which gives **two holders,** and tokens that go back. If C
+    ///   has refused it before, the client first waits another `max_ttl`, unless C restarts empty.
+    ///
+    /// To prevent these, set [`WaitForAll`](Self::WaitForAll) in all clients.
+    ///
+    /// Two risks remain with any setting. If all servers of a wrong list are new or have restarted, none
+    /// refuses the client. And if a quorum restarts, and one of its servers has lost data, tokens can go back
+    /// if the clocks differ or were set back.
     #[default]
     TrustTheClock,
     /// Never. An operator has to call [`bootstrap`](crate::Redlock::bootstrap), also for each new namespace.

@@ -28,7 +28,7 @@ use crate::protocol::time::Instant;
 /// term of a leader.
 ///
 /// Your store remembers the largest token, and rejects requests with a smaller one. Tokens can go back if
-/// [a clock or a list of servers is wrong](crate::guide::guarantees#wrong-clocks-and-wrong-lists-of-servers).
+/// [a clock or a list of servers is wrong](crate::FencingAfterDataLoss::TrustTheClock).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(u64);
 

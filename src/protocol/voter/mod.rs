@@ -15,6 +15,23 @@
 //! | `handshake.rs`, `checks.rs` | when the witness is read and written: after a connect, and behind votes |
 //! | `successor.rs`, `takeover.rs` | when clients leave a former master, and what its successor waits for |
 //! | `model.rs` | the server's side, without Redis |
+//!
+//! # Design
+//!
+//! * A new server waits like a restarted one, because clients cannot tell them apart, and a holder may not
+//!   notice a restart. The wait exceeds `max_ttl` by about 1 s, because Redis reports its uptime in whole
+//!   seconds.
+//! * Key tracking cannot replace the witness: it reports no `SWAPDB`, and with `NOLOOP`, no eviction that the
+//!   client itself causes. The witness is read behind the vote, because Redis evicts right before it executes
+//!   a command.
+//! * `INFO server` and `INFO replication` cost more than a vote, so they are reused for 10 ms. No server
+//!   restarts that quickly.
+//! * A server's statistics cannot prove that it has lost no keys before Redis 7, where they do not show their
+//!   own reset, or in a Redis Cluster, where a hash slot can come from a flushed master.
+//! * The first fenced lock of a namespace always waits, because `DEL` can make a used namespace look new. In
+//!   the client's own namespace, this wait counts from the connect that wrote the witness. That needs a
+//!   server that was always a master, the default `fencing_after_data_loss`, and a request within `max_ttl`
+//!   plus a minute: later, another server may have had the address in between.
 
 use std::sync::Arc;
 

@@ -13,7 +13,7 @@ pub enum RestartProtection {
     /// restart, a failover or a flush, or by the eviction of its ledger. So the first lock on a server that has just started
     /// takes about `max_ttl`, as does the first fenced lock in a namespace. The
     /// [manual](crate::guide::servers#waits-after-a-start) lists the waits, and the
-    /// [losses that stay undetected](crate::guide::servers#flushes-and-evictions).
+    /// [losses that stay undetected](crate::guide::guarantees#ways-to-get-two-holders).
     #[default]
     Strict,
     /// For test servers only: a node votes for plain locks at once, and a new or flushed namespace needs no

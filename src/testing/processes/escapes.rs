@@ -1,5 +1,4 @@
-//! What a user reads whose code leaves the simulation: the cause, and the form that works. docs/testing.md
-//! has the same advice.
+//! What a user reads whose code leaves the simulation: the cause, and the form that works.
 
 use std::io::Write;
 

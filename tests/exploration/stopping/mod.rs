@@ -1,6 +1,6 @@
 //! The ways to stop that the manual and the rustdoc advise pass an exploration. The similar ways that they warn of fail it.
 //!
-//! `job.rs` is code that docs/recipes.md displays. Blocking code cannot run here, but it has the same checks.
+//! Blocking code cannot run here, but it has the same checks.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,12 +13,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::{ms, secs};
-
-#[test]
-fn tested_recipe_is_the_displayed_code() {
-    let (page, code) = (include_str!("../../../docs/recipes.md"), include_str!("job.rs"));
-    assert!(page.contains(code), "the page does not display this code:\n{code}");
-}
 
 fn work(process: &Process, length: Duration) -> impl Future<Output = ()> + Send + use<> {
     process.critical_section("work", async move { sleep(length).await })
@@ -189,7 +183,7 @@ fn heavy_request_in_flight_ends_before_the_next_holder() {
 mod job {
     use super::*;
 
-    include!("job.rs");
+    include!("../../../examples/recipes/stop_job_early.rs");
 
     #[tokio::test(start_paused = true)]
     async fn recipe_waits_for_another_version() {

@@ -14,7 +14,7 @@ use super::restart_protection::{guarded, write_transaction};
 use crate::common::{acquired, all_vote, connected, end_of_wait, tried};
 
 const NEVER_CUTS: [&str; 2] = ["--aof-load-truncated", "no"];
-const STEPS: &str = "docs/servers.md#a-torn-append-only-file";
+const STEPS: &str = "deploy/runbook.md#a-torn-append-only-file";
 
 /// The user `default` may read the server's settings.
 fn checking(address: String) -> RedlockBuilder {
@@ -56,9 +56,9 @@ async fn crash_that_loses_a_lock() -> (Server, (PausableClient, Guard)) {
     (server, holder)
 }
 
-/// Steps 2 and 3 in docs/servers.md.
+/// Steps 2 and 3 in deploy/runbook.md.
 async fn rewrite_and_restart(server: &mut Server) {
-    let page = include_str!("../../../docs/servers.md");
+    let page = include_str!("../../../deploy/runbook.md");
     let step = page.lines().find(|line| line.starts_with("2. Run `BGREWRITEAOF`")).expect("the step");
     let fields: Vec<_> = step.split('`').filter(|code| code.starts_with("aof_")).collect();
     assert_eq!(fields.len(), 3, "{step}");

@@ -200,9 +200,16 @@ fn links_lead_to_existing_files_and_headings() {
         // Some files are not text.
         let Ok(text) = std::fs::read_to_string(root().join(&path)) else { continue };
         let is_page = path.extension().is_some_and(|ending| ending == "md");
-        let begin = if is_page { "](" } else { "docs/" };
-        let folder = if is_page { path.parent().expect("a folder") } else { Path::new("docs") };
-        for rest in text.split(begin).skip(1) {
+        let rests: Vec<_> = match is_page {
+            true => text.split("](").skip(1).collect(),
+            false => ["docs/", "deploy/runbook"]
+                .iter()
+                .flat_map(|begin| text.match_indices(begin))
+                .map(|(at, _)| &text[at..])
+                .collect(),
+        };
+        let folder = if is_page { path.parent().expect("a folder") } else { Path::new("") };
+        for rest in rests {
             let end = rest.find(|letter: char| !letter.is_alphanumeric() && !"-_./#".contains(letter));
             let (link, after) = rest.split_at(end.unwrap_or(rest.len()));
             let link = link.trim_end_matches('.');

@@ -435,7 +435,9 @@ fn manifests_of_the_manual_have_the_addresses_of_the_readme() {
         values.map(|rest| rest.split('"').nth(1).expect("a string").split_whitespace().collect()).collect()
     };
     let readme = addresses("deploy/redis-cluster/README.md");
-    assert_eq!(addresses("docs/containers.md"), [readme[0].as_str(); 3]);
+    for name in ["worker", "leader", "cronjob"] {
+        assert_eq!(addresses(&format!("examples/kubernetes/{name}.yaml")), readme[..1], "{name}");
+    }
 }
 
 #[test]

@@ -76,7 +76,7 @@ pub(crate) async fn warnings<const N: usize>(redlock: &Redlock, parts: [&str; N]
 
 /// A remedy can do harm without the checks in the manual, so a message must not give one.
 fn assert_leads_to_the_manual(advice: &str) {
-    assert!(advice.ends_with(": see docs/failover.md#warnings"), "{advice}");
+    assert!(advice.ends_with(": see deploy/runbook.md#warnings-about-sentinels"), "{advice}");
     assert!(!advice.contains('`') && !advice.contains("SENTINEL"), "{advice}");
 }
 

@@ -7,7 +7,7 @@ use rusqlite::{Connection, params_from_iter};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 
-include!("withdraw.rs");
+include!("../../../recipes/fenced_row.rs");
 
 /// Announces each statement, and executes it when the test allows it.
 struct Database {
@@ -22,11 +22,6 @@ impl Database {
         resumed.await?;
         Ok(self.connection.query_row(sql, params_from_iter(parameters), |row| row.get(0))?)
     }
-}
-
-#[test]
-fn tested_recipe_is_the_displayed_code() {
-    assert!(include_str!("../../../../docs/recipes.md").contains(include_str!("withdraw.rs")));
 }
 
 /// Of 100 cents, a former holder (0) withdraws 10, and the next holder (1) withdraws 1. Their statements arrive in this order.

@@ -45,6 +45,7 @@ fn blocks<'a>(page: &'a str, opening: &'a str) -> Vec<&'a str> {
 fn tested_programs_are_the_displayed_code() {
     let readme = include_str!("readme.rs").replace("test_server()", "\"redis://127.0.0.1\"");
     assert_eq!(blocks(&read("README.md"), "```rust,no_run\n"), [readme]);
+    assert_eq!(blocks(&read("README.md"), "```rust\n"), [include_str!("readme_job.rs")]);
     // tests/healthy_use.rs runs this one, which the front page of the rustdoc displays.
     let front_page = read("src/lib.rs").replace("//! ", "");
     assert!(front_page.contains(&include_str!("readme_election.rs").replace("redlock_quorum::", "")));
@@ -86,6 +87,23 @@ mod readme {
             cluster.assert_nothing_left().await;
             cluster.take([0], "redlock:cache").await;
         }
+    }
+}
+
+#[cfg(feature = "cron")]
+mod readme_job {
+    use std::time::Duration;
+
+    include!("readme_job.rs");
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "needs tzdata"]
+    async fn with_tzdata_invoices_are_sent_on_the_first_of_the_month() {
+        let nodes = harness::memory_nodes(1);
+        let ten_days = tokio::time::timeout(Duration::from_hours(240), send_invoices(&nodes.redlock())).await;
+        let keys = nodes.keys(0);
+        let is_recorded = keys.contains(&"redlock#done:invoices:2116-03-01T02:00:00Z".to_owned());
+        assert!(ten_days.is_err() && is_recorded, "{keys:?}");
     }
 }
 

@@ -2,7 +2,7 @@ use redlock_quorum::{Redlock, Tried};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // On a server that has just started, `connect` waits until forgotten locks have expired.
+    // On a new or flushed server, `connect` waits about 11 s, until forgotten locks have expired.
     // With three servers, one can fail: "redis://10.0.0.1,redis://10.0.0.2,redis://10.0.0.3"
     let redlock = Redlock::connect(test_server()).await?;
 

@@ -4,7 +4,7 @@ mod follow {
     use harness::memory_nodes;
     use redlock_quorum::testing::Partition;
 
-    include!("follow.rs");
+    include!("../../../../examples/recipes/find_leader.rs");
 
     #[tokio::test(start_paused = true)]
     async fn follower_finds_the_successor_of_a_partitioned_leader() {
@@ -36,7 +36,7 @@ mod tick {
 
     use crate::common::{MINUTE, connected, secs};
 
-    include!("tick.rs");
+    include!("../../../../examples/recipes/do_i_lead.rs");
 
     /// Records the term of each tick, and fails a tick that overlaps another.
     #[derive(Default)]
@@ -143,7 +143,7 @@ mod replace {
     use redlock_quorum::Redlock;
     use tokio::time::{Instant, timeout};
 
-    include!("replace.rs");
+    include!("../../../../examples/recipes/replace_election.rs");
 
     const OLD_TTL: Duration = Duration::from_secs(6);
 

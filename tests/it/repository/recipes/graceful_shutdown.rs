@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{HOUR, acquired, connected, only_test};
 
-include!("service.rs");
+include!("../../../../examples/recipes/graceful_shutdown.rs");
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -171,7 +171,7 @@ async fn failed_work_of_a_leader_fails_its_task() {
 }
 
 mod migration {
-    include!("migrate.rs");
+    include!("../../../../examples/recipes/migrate.rs");
 
     pub(super) async fn never_granted(redlock: &Redlock) -> Result<(), Error> {
         migrate(redlock, async { panic!("a migration without the lock") }).await

@@ -1,5 +1,4 @@
-//! Recipes of docs/recipes.md, each under the fault that it is for. Except for `elections.rs`,
-//! `graceful_shutdown.rs` and `rate_limit.rs`, the other files in this folder are the displayed code.
+//! The recipes in `examples/recipes`, each under the fault that it is for. docs/recipes.md has their rules.
 //!
 //! The recipes with SQL statements need a database, so their tests are in `examples/fenced_store`.
 
@@ -8,34 +7,13 @@ mod elections;
 mod graceful_shutdown;
 mod rate_limit;
 
+use crate::repository::tidy::read;
+
 #[test]
 fn tested_recipes_are_the_displayed_code() {
-    let page = crate::repository::tidy::read("docs/recipes.md");
-    for code in [
-        include_str!("schedule.rs"),
-        include_str!("hourly.rs"),
-        include_str!("nested.rs"),
-        include_str!("mark.rs"),
-        include_str!("pay.rs"),
-        include_str!("migrate.rs"),
-        include_str!("export.rs"),
-        include_str!("import.rs"),
-        include_str!("lead.rs"),
-        include_str!("follow.rs"),
-        include_str!("tick.rs"),
-        include_str!("shard.rs"),
-        include_str!("long_ttl.rs"),
-        include_str!("limit.rs"),
-        include_str!("rate.rs"),
-        include_str!("quick.rs"),
-        include_str!("claim.rs"),
-        include_str!("fenced_redis.rs"),
-        include_str!("cancel.rs"),
-        include_str!("service.rs"),
-    ] {
-        assert!(page.contains(code), "the page does not display this code:\n{code}");
+    for name in ["mark", "migrate", "blocking_work"] {
+        assert!(read("docs/recipes.md").contains(&read(format!("examples/recipes/{name}.rs"))), "{name}");
     }
-    assert!(crate::repository::tidy::read("docs/coming-from.md").contains(include_str!("replace.rs")));
 }
 
 #[cfg(feature = "cron")]
@@ -45,7 +23,7 @@ mod scheduled_job {
 
     use crate::common::HOUR;
 
-    include!("schedule.rs");
+    include!("../../../../examples/recipes/scheduled_job.rs");
 
     #[tokio::test(start_paused = true)]
     async fn each_hour_gets_one_report_although_its_first_run_hangs_and_its_second_fails() {
@@ -79,7 +57,7 @@ mod scheduled_job {
 mod hourly_job {
     use std::time::Duration;
 
-    include!("hourly.rs");
+    include!("../../../../examples/recipes/own_scheduler.rs");
 
     #[tokio::test(start_paused = true)]
     async fn job_runs_after_the_lock_of_a_dead_machine_expires() {
@@ -116,7 +94,7 @@ mod nested_locks {
 
     use crate::common::{ms, secs};
 
-    include!("nested.rs");
+    include!("../../../../examples/recipes/nested_locks.rs");
 
     /// Calls the recipe, which must succeed. Returns whether it has done the work.
     async fn imports(redlock: &Redlock) -> bool {
@@ -184,7 +162,7 @@ mod mark {
 
     use tokio::time::sleep;
 
-    include!("mark.rs");
+    include!("../../../../examples/recipes/mark.rs");
 
     #[tokio::test(start_paused = true)]
     async fn one_caller_is_first_in_each_hour_although_a_node_loses_the_mark() {
@@ -221,7 +199,7 @@ mod payment {
 
     use crate::common::{MINUTE, secs};
 
-    include!("pay.rs");
+    include!("../../../../examples/recipes/idempotent_request.rs");
 
     thread_local! {
         static CHARGES: Cell<u32> = const { Cell::new(0) };
@@ -284,7 +262,7 @@ mod migration {
 
     use crate::common::{MINUTE, secs};
 
-    include!("migrate.rs");
+    include!("../../../../examples/recipes/migrate.rs");
 
     /// The versions that were committed. Each takes longer than the default `acquire_timeout`.
     #[derive(Default)]
@@ -337,7 +315,7 @@ mod blocking_work {
 
     use harness::promptly;
 
-    include!("export.rs");
+    include!("../../../../examples/recipes/blocking_work.rs");
 
     /// Has one item for each page. The thread blocks until the item is dropped.
     type Pages = mpsc::Receiver<oneshot::Sender<()>>;
@@ -398,7 +376,7 @@ mod blocking_program {
 
     use harness::{Cluster, promptly, until};
 
-    include!("import.rs");
+    include!("../../../../examples/recipes/blocking_program.rs");
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn import_that_loses_its_lock_reads_no_further_page() {
@@ -429,7 +407,7 @@ mod leader {
     use redlock_quorum::testing::Partition;
     use tokio::time::{Instant, sleep};
 
-    include!("lead.rs");
+    include!("../../../../examples/recipes/lead.rs");
 
     const MINUTE: Duration = Duration::from_secs(60);
 
@@ -480,7 +458,7 @@ mod leader {
 mod sharding {
     use redlock_quorum::testing::MemoryNodes;
 
-    include!("shard.rs");
+    include!("../../../../examples/recipes/shard.rs");
 
     #[tokio::test(start_paused = true)]
     async fn clients_agree_on_the_group_even_while_one_is_down() {
@@ -520,7 +498,7 @@ mod limit {
 
     use tokio::time::Instant;
 
-    include!("limit.rs");
+    include!("../../../../examples/recipes/limit_time.rs");
 
     #[tokio::test(start_paused = true)]
     async fn hung_work_stops_a_second_before_the_next_holder() {
@@ -539,7 +517,7 @@ mod long_ttl {
     use redlock_quorum::{AcquireError, Finished, Redlock, RunError};
     use tokio::time::{Instant, sleep};
 
-    include!("long_ttl.rs");
+    include!("../../../../examples/recipes/long_ttl.rs");
 
     const SECOND: Duration = Duration::from_secs(1);
     const MINUTE: Duration = Duration::from_secs(60);
@@ -627,7 +605,7 @@ mod quick_answer {
 
     use harness::{PROMPT, Server, over, promptly, until};
 
-    include!("quick.rs");
+    include!("../../../../examples/recipes/quick_errors.rs");
 
     const TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -704,7 +682,7 @@ mod claim {
     use tokio::sync::oneshot;
     use tokio::time::{Instant, sleep};
 
-    include!("claim.rs");
+    include!("../../../../examples/recipes/keep_claim.rs");
 
     const SECOND: Duration = Duration::from_secs(1);
     const MINUTE: Duration = Duration::from_secs(60);
@@ -758,7 +736,7 @@ mod fenced_redis {
 
     use harness::{Cluster, Server, promptly};
 
-    include!("fenced_redis.rs");
+    include!("../../../../examples/recipes/fenced_redis.rs");
 
     type Request = (Cmd, oneshot::Sender<redis::RedisResult<Value>>);
 
@@ -875,7 +853,7 @@ mod cancellation_token {
     use tokio::task::JoinHandle;
     use tokio::time::{advance, sleep, timeout};
 
-    include!("cancel.rs");
+    include!("../../../../examples/recipes/cancellation_token.rs");
 
     const STEP: Duration = Duration::from_millis(100);
     const MINUTE: Duration = Duration::from_secs(60);

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::common::{ms, secs};
 
-include!("rate.rs");
+include!("../../../../examples/recipes/limit_rate.rs");
 
 const PERMITS: usize = 10;
 

@@ -83,7 +83,7 @@ async fn extra_lengthy_votes_changed_as_documented_refuse_the_former_number() {
     cluster.masters[0].type_in::<()>("ACL SETUSER locks +set").await;
     gets_a_lock(&three_votes).await;
 
-    let guide = include_str!("../../../../docs/failover.md");
+    let guide = include_str!("../../../../deploy/runbook.md");
     for key in guide.lines().filter_map(|line| line.strip_prefix("redis-cli -c DEL ")) {
         let key = key.trim_matches('\'');
         cluster.masters[COPIES.iter().position(|copy| *copy == key).unwrap_or(0)].delete(key).await;

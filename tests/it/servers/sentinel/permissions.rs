@@ -1,4 +1,4 @@
-//! The ACL permissions that docs/failover.md#sentinel gives to Sentinels and replicas.
+//! The ACL permissions that deploy/runbook.md gives to Sentinels and replicas.
 
 use futures::future::join_all;
 use harness::sentinels::{MASTER, Sentinel, Watched};
@@ -9,7 +9,7 @@ use crate::repository::tidy::read;
 
 /// Returns the first code span after these words that grants a command.
 fn documented_permissions(after: &str) -> String {
-    let page = read("docs/failover.md");
+    let page = read("deploy/runbook.md");
     let (_, rest) = page.split_once(after).expect("these words in the page");
     let mut code_spans = rest.split('`').skip(1).step_by(2);
     code_spans.find(|span| span.contains('+')).expect("a list of permissions").to_owned()

@@ -9,7 +9,7 @@ use redlock_quorum::NodeConfig;
 use super::{ASKING, Authority, HERE, Identity, NOT_ASKING, master_and_sentinel, server_as, write};
 use crate::repository::tidy::read;
 
-const TABLE: &str = "docs/servers.md#tls-errors";
+const TABLE: &str = "deploy/runbook.md#tls-errors";
 
 /// Returns all that the command prints when it fails.
 async fn failure(server: &Server, trusted: &Authority, client: &Identity, line: &str) -> String {
@@ -49,7 +49,7 @@ async fn refused_certificate_leads_to_the_table() {
                 assert!(said.contains(error) && said.contains(TABLE), "{version}, {line}: {said}");
                 assert!(!said.contains("the login"), "{version}, {line}: {said}");
             }
-            assert!(read("docs/servers.md").contains(&format!("{error}` |")), "{error}");
+            assert!(read("deploy/runbook.md").contains(&format!("{error}` |")), "{error}");
         }
     }
     server.kill();
@@ -75,7 +75,7 @@ async fn lock_with_an_untrusted_sentinel_leads_to_the_table() {
 async fn assert_leads_to_its_row(node: NodeConfig, error: &str) {
     let said = promptly(over([node]).connect()).await.expect_err(error).to_string();
     assert!(said.contains(error) && said.contains(TABLE), "{error}: {said}");
-    assert!(read("docs/servers.md").contains(&format!("| `{error}` |")), "{error}");
+    assert!(read("deploy/runbook.md").contains(&format!("| `{error}` |")), "{error}");
 }
 
 fn node_of(server: &Server, trusted: &Authority) -> NodeConfig {

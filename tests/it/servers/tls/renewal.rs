@@ -228,5 +228,5 @@ async fn standby_with_a_refused_certificate_leads_to_the_table() {
     while !said.contains("UnknownCA") {
         said = promptly(lines.next_line()).await.expect("UTF-8").expect("a warning");
     }
-    assert!(said.contains("still waits") && said.ends_with("docs/servers.md#tls-errors"), "{said}");
+    assert!(said.contains("still waits") && said.ends_with("deploy/runbook.md#tls-errors"), "{said}");
 }

@@ -79,7 +79,7 @@ impl Process {
             ["parts", number] => self.parts = number.parse()?,
             ["patient", "scripts"] => self.script_timeout = PATIENT_SCRIPT_TIMEOUT,
             ["deploy", ref settings @ ..] => self.deploy(builder(settings)?),
-            // Steps 1, 4 and 3 of docs/operations.md#changing-the-servers
+            // Steps 1, 4 and 3 of deploy/runbook.md#deploying-a-new-list-of-servers
             ["status", ref settings @ ..] => {
                 if self.operator.is_none() {
                     self.operator = Some(builder(settings)?.connect_lazy()?);

@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#running-a-scheduled-job-once
+
 use redlock_quorum::{Once, Redlock};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;

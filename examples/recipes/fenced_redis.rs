@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#data-in-redis
+
 use redis::aio::ConnectionLike;
 use redlock_quorum::Redlock;
 

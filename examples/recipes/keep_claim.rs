@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#keeping-a-claim-after-the-request
+
 use redlock_quorum::{AcquireError, Redlock};
 
 async fn start_export(

@@ -1,3 +1,6 @@
+// The rules for this code are in docs/recipes.md#asking-do-i-lead
+// It needs `cargo add tokio-util`.
+
 use std::time::Duration;
 
 use redlock_quorum::{FencingToken, Redlock};

@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#stopping-a-job-early
+
 use std::time::Duration;
 
 use redlock_quorum::{Once, Redlock, RunError};

@@ -1,3 +1,6 @@
+// The rules for this code are in docs/recipes.md#making-a-web-request-idempotent
+// Your `async fn charge(request_key: String) -> Result<(), String>` passes the key to the payment service.
+
 use std::time::Duration;
 
 use redlock_quorum::{Once, Redlock};

@@ -1,3 +1,6 @@
+// The rules for this code are in docs/recipes.md#rejecting-late-writes
+// `Database` is your SQL driver. Its `query_one` returns the only value of the result, and must fail if no row matches.
+
 use redlock_quorum::Redlock;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;

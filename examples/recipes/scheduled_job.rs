@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#running-a-scheduled-job-once
+
 use std::time::{Duration, SystemTime};
 
 use redlock_quorum::{AcquireError, Redlock};

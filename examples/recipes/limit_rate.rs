@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#limiting-a-rate
+
 use std::time::Duration;
 
 use futures::future::join; // cargo add futures

@@ -1,3 +1,5 @@
+// The rules for this code are in docs/coming-from.md#replacing-an-existing-election
+
 use std::time::Duration;
 
 use redlock_quorum::{ConnectError, Election, RedlockBuilder};

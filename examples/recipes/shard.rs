@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#sharding-over-several-groups-of-servers
+
 use redlock_quorum::{Mutex, Redlock};
 
 fn mutex(groups: &[Redlock], name: &str) -> Mutex {

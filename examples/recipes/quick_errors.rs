@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#answering-quickly-while-redis-is-down
+
 use std::time::Duration;
 
 use redlock_quorum::{ConnectError, Redlock, RedlockBuilder, RunError};

@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#electing-a-leader
+
 use redlock_quorum::{Election, InspectError, Redlock};
 
 /// Each replica calls `run` on this election.

@@ -1,3 +1,6 @@
+// The rules for this code are in docs/recipes.md#locking-around-a-sql-transaction
+// `Client` is `tokio_postgres::Client`.
+
 use redlock_quorum::Redlock;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;

@@ -1,3 +1,6 @@
+// The rules for this code are in docs/recipes.md#graceful-shutdown
+// It needs `cargo add tokio-util`.
+
 use std::io;
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#limiting-the-time-of-a-lock-or-job
+
 use std::time::Duration;
 
 use redlock_quorum::{Mutex, Redlock};

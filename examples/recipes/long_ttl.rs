@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#replacing-a-long-ttl
+
 use std::time::Duration;
 
 use redlock_quorum::RedlockBuilder;

@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#nesting-locks
+
 use std::time::Duration;
 
 use redlock_quorum::{Once, Redlock};

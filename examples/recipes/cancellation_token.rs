@@ -1,3 +1,6 @@
+// The rules for this code are in docs/recipes.md#stopping-when-the-lock-is-lost
+// It needs `cargo add tokio-util`.
+
 use redlock_quorum::{Redlock, RunError};
 use tokio_util::sync::CancellationToken;
 

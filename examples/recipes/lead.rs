@@ -1,3 +1,6 @@
+// The rules for this code are in docs/recipes.md#electing-a-leader
+// Your `async fn schedule(term: FencingToken) -> Result<(), String>` does one step of the work.
+
 use std::time::Duration;
 
 use redlock_quorum::{AcquireError, FencingToken, Redlock};

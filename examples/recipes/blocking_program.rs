@@ -1,3 +1,5 @@
+// The rules for this code are in docs/recipes.md#blocking-work
+
 use std::time::Duration;
 
 use redlock_quorum::blocking::Redlock;
