@@ -209,7 +209,10 @@ async fn network_cells(case: Case, network: &mut Network) -> Result<(Vec<String>
     let limit = case.load.callers() as f64 / (2.0 * median(round_trips));
     let percent = (100.0 * median_rate(&ours) / limit).round() as u32;
     let cell = |turns| format!("{} ({}){}", short(median_rate(turns)), percentile_99(turns), failures(turns));
-    Ok((vec![short(limit), format!("{percent} %"), cell(&ours), cell(&rslock), if_run(&redsync, cell)], percent))
+    Ok((
+        vec![short(limit), format!("{percent} %"), cell(&ours), cell(&rslock), if_run(&redsync, cell)],
+        percent,
+    ))
 }
 
 fn contention_cases() -> Vec<Case> {
