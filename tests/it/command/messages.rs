@@ -32,6 +32,7 @@ async fn extra_lengthy_standby_names_alternating_reasons_once_in_each_outage() {
         while let Some(line) = promptly(lines.next_line()).await.expect("UTF-8") {
             let reason = ["NOREPLICAS", "OOM"].into_iter().find(|reason| line.contains(reason));
             if line.contains("still waits") && reason.is_some() {
+                assert!(reason != Some("OOM") || line.contains("raise maxmemory"), "{line}");
                 return reason;
             }
         }
