@@ -243,7 +243,8 @@ async fn extra_lengthy_sentinel_reset_is_named_and_ends_no_lock() {
     let (refused, diagnosis) = join(newcomer.mutex("job").try_acquire(), newcomer.diagnose()).await;
     let error = refused.expect_err("there may have been a failover");
     for text in [error.to_string(), format!("{error:#}"), diagnosis.to_string()] {
-        assert!(text.contains("SENTINEL RESET") && !text.contains("restart"), "{text}");
+        let cause = text.replace("restart_protection", "");
+        assert!(cause.contains("SENTINEL RESET") && !cause.contains("restart"), "{text}");
     }
     let AcquireError::NotReady { ready_in, .. } = error else { panic!("{error}") };
     tokio::time::sleep(ready_in).await;
