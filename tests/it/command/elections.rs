@@ -56,7 +56,10 @@ async fn extra_lengthy_command_that_cannot_connect_says_so_before_it_gives_up() 
     let mut cluster = Cluster::start(1).await;
     cluster.servers[0].pause();
     let said = first_message(&cluster, "").await;
-    assert!(said.contains("still connecting: Redis has not replied") || said.contains("tries again"), "{said}");
+    assert!(
+        said.contains("still connecting: Redis has not replied") || said.contains("tries again"),
+        "{said}"
+    );
     cluster.servers[0].kill();
     let said = first_message(&cluster, "").await;
     assert!(said.contains("tries again") && said.contains("refused"), "{said}");

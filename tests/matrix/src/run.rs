@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::Server;
+use harness::{Server, is_redis_6};
 use tokio::time::sleep;
 
 use crate::cells::{Cell, Deployment, Event};
@@ -21,6 +21,10 @@ const MAX_RESTART: Duration = Duration::from_secs(4);
 /// inside scripts count, too.
 const MAX_DURING: Traffic = Traffic { commands: 3_500, connects: 200, open: 100 };
 const MAX_AFTERWARDS: Traffic = Traffic { commands: 3_000, connects: 20, open: 100 };
+
+/// Redis 6.2.6 reports a holder's own scripts as changes of its keys. So the holder checks each lock as often
+/// as it may: about five times per second, with up to eight commands.
+const ECHOES: u64 = shipped::PARTS as u64 * 5 * 8;
 
 /// Returns the line for the report, or `None` if the server does not support the event.
 pub(crate) async fn run(cell: Cell) -> Option<String> {
@@ -96,6 +100,8 @@ fn bounded(Cell(deployment, event): Cell, all: Traffic, max: Traffic, when: &str
     };
     let each =
         Traffic { commands: all.commands / nodes, connects: all.connects / nodes, open: all.open / nodes };
+    let echoes = if deployment == Deployment::Shipped && is_redis_6() { ECHOES } else { 0 };
+    let max = Traffic { commands: max.commands + echoes, ..max };
     let is_bounded = each.commands <= max.commands && each.connects <= max.connects && each.open <= max.open;
     assert!(is_bounded, "{when}, each node had {each:?}, but the bound is {max:?}");
     each
