@@ -22,10 +22,11 @@ async fn main() -> Result<()> {
 /// Loses a lock, so that the library logs a warning.
 async fn installed_provider_is_used() -> Result<()> {
     rustls::crypto::aws_lc_rs::default_provider().install_default().expect("the first provider");
-    let mut cache = own_client().await?;
+    redis::cmd("PING").exec_async(&mut own_client().await?).await?;
     let redlock = RedlockBuilder::from_env()?.connect().await?;
+    let operator = RedlockBuilder::from_env()?.connect().await?;
     let export = redlock.mutex("export").run(async |_lock| {
-        redis::cmd("DEL").arg("redlock:export").exec_async(&mut cache).await.expect("a reply");
+        operator.mutex("export").force_release().await.expect("a reply");
         std::future::pending::<()>().await;
     });
     let result = export.await;
