@@ -180,18 +180,6 @@ fn fenced(wall_clocks: &[u64], high_waters: &[u64]) -> Sort {
     Sort::Fenced { wall_clocks, high_waters, remembers: false, is_new: false }
 }
 
-/// These cases take minutes.
-#[rustfmt::skip]
-fn larger_cases() -> Vec<Case> {
-    let three = || Small { nodes: 3, timers: false, ..Small::default() };
-    vec![
-        case("2 clients, 2 nodes of which one restarts empty", 8_082_292,
-            Small { nodes: 2, faults: a_restart(), ..Small::default() }),
-        case("3 clients, 3 nodes, no timers", 1_424_575, Small { clients: 3, ..three() }),
-        case("2 clients, 3 nodes of which one restarts empty, no timers", 19_424_067, Small { faults: a_restart(), ..three() }),
-    ]
-}
-
 fn look(case: &Case, limits: Limits) -> Found {
     let scope = Arc::new(case.small.scope(None));
     let found = exhaust(&scope, limits);
@@ -419,18 +407,32 @@ fn extra_heavy_more_folded_worlds_continue_alike() {
     }
 }
 
+// A search uses one core, so each of the largest scopes is a test of its own.
+
 #[test]
 #[ignore = "takes minutes: tests/run --all"]
-fn extra_heavy_larger_scopes_never_break_a_guarantee() {
-    for case in larger_cases() {
-        look_at_all(&case);
-    }
+fn extra_heavy_majority_with_a_restart_never_breaks_a_guarantee() {
+    let small = Small { nodes: 3, timers: false, faults: a_restart(), ..Small::default() };
+    look_at_all(&case("2 clients, 3 nodes of which one restarts empty, no timers", 19_424_067, small));
 }
 
-/// This case takes about as long as all the larger ones together, so it runs beside them.
+#[test]
+#[ignore = "takes minutes: tests/run --all"]
+fn extra_heavy_pair_with_a_restart_never_breaks_a_guarantee() {
+    let small = Small { nodes: 2, faults: a_restart(), ..Small::default() };
+    look_at_all(&case("2 clients, 2 nodes of which one restarts empty", 8_082_292, small));
+}
+
 #[test]
 #[ignore = "takes minutes: tests/run --all"]
 fn extra_heavy_second_attempts_never_break_a_guarantee() {
     let small = Small { clients: 3, attempts: 2, ..Small::default() };
     look_at_all(&case("3 clients, 1 node: two attempts", 24_789_812, small));
+}
+
+#[test]
+#[ignore = "takes minutes: tests/run --all"]
+fn extra_heavy_three_clients_of_a_majority_never_break_a_guarantee() {
+    let small = Small { clients: 3, nodes: 3, timers: false, ..Small::default() };
+    look_at_all(&case("3 clients, 3 nodes, no timers", 1_424_575, small));
 }
