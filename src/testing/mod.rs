@@ -28,7 +28,7 @@ pub use self::processes::{
 use crate::api::blocking;
 use crate::api::builder::RedlockBuilder;
 use crate::api::redlock::Redlock;
-use crate::node::memory::{ClientNumber, Host, MemoryGroup, MemoryNode};
+use crate::node::memory::{ClientNumber, DataAfterRestart, Host, MemoryGroup, MemoryNode};
 pub use crate::node::memory::{Partition, Skew};
 use crate::protocol::settings::DEFAULT_NAMESPACE;
 use crate::protocol::text::quoted;
@@ -226,7 +226,7 @@ impl MemoryNodes {
     /// Restarts a node, which keeps its data. Pending commands and answers are lost.
     #[track_caller]
     pub fn restart(&self, node: usize) {
-        self.node(node).restart(false);
+        self.node(node).restart(DataAfterRestart::All);
         self.record(format_args!("node {node} restarts"));
     }
 
@@ -249,8 +249,23 @@ impl MemoryNodes {
     /// ```
     #[track_caller]
     pub fn restart_empty(&self, node: usize) {
-        self.node(node).restart(true);
+        self.node(node).restart(DataAfterRestart::Nothing);
         self.record(format_args!("node {node} restarts empty"));
+    }
+
+    /// Saves the data of a node, like `SAVE`, for [`restart_from_snapshot`](MemoryNodes::restart_from_snapshot).
+    #[track_caller]
+    pub fn snapshot(&self, node: usize) {
+        self.node(node).snapshot();
+        self.record(format_args!("node {node} takes a snapshot"));
+    }
+
+    /// Restarts a node with the data of its last [`snapshot`](MemoryNodes::snapshot), as after a crash of Redis with
+    /// its default persistence. Without a snapshot, or after a flush or an empty restart since then, the node is empty.
+    #[track_caller]
+    pub fn restart_from_snapshot(&self, node: usize) {
+        self.node(node).restart(DataAfterRestart::Snapshot);
+        self.record(format_args!("node {node} restarts from its snapshot"));
     }
 
     /// Deletes all data of a running node, like `FLUSHALL`. Its connections stay open. Otherwise, this has the

@@ -34,7 +34,7 @@ mod voter;
 pub use self::clock::Skew;
 pub use self::host::Partition;
 pub(crate) use self::host::{ClientNumber, Host};
-pub(crate) use self::server::MemoryNode;
+pub(crate) use self::server::{DataAfterRestart, MemoryNode};
 
 /// In-memory nodes, their clients and the history.
 pub(crate) struct MemoryGroup {
