@@ -33,8 +33,7 @@ use super::wire::Key;
 
 /// Both ways out if a ledger is not clean.
 pub const DOUBT_REMEDIES: &str = "for now, call bootstrap (redlock bootstrap) while no lock is held: finished \
-    jobs whose records were evicted then run again. For the future, set a maxmemory-policy volatile-*, or keep a \
-    client of this namespace connected";
+    jobs whose records were evicted then run again. For the future, set a maxmemory-policy volatile-*";
 
 /// For a client that only reads, and so stores no verdict.
 pub const STORE_THE_DOUBT: &str = "take a lock (redlock run check -- true) before you change the policy or \

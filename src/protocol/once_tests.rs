@@ -1,13 +1,13 @@
 //! One test for each rule of `once.rs`, with three nodes.
 
 use super::*;
+use crate::protocol::quorum::Quorum;
 use crate::protocol::round::RoundId;
 use crate::protocol::settings::LockOptions;
 use crate::protocol::wire::Answer::{Foreign, Missing, Present, Restored};
 use crate::protocol::wire::{NodeAnswer, Unknown};
 
 const LIFE: Ttl = Ttl::from_millis(600_000);
-const AFTER_LAST_CALL: Lifetime = Lifetime::AfterLastCall(LIFE);
 const AFTER_WRITING: Lifetime = Lifetime::AfterWriting(LIFE);
 
 const NO_RECORD: Answer = Answer::Seen(None);
@@ -50,6 +50,8 @@ fn record_key(lifetime: Lifetime) -> RecordKey {
         key: Key::of_lock("", b"record"),
         lifetime,
         window: RecordWindow { called_at: at(0), length: LIFE.as_duration() },
+        may_expire_at: Instant::NEVER,
+        runs_if_unknown: false,
         slot_time: Duration::from_secs(1_000),
         holder: "me".into(),
         clock_origin: Duration::from_secs(1_000),
@@ -169,7 +171,7 @@ fn doubt_ends_with_the_first_slot_time_that_the_ledger_covers() {
 
 #[test]
 fn read_without_a_record_waits_for_the_last_node() {
-    let job = new_job(AFTER_LAST_CALL);
+    let job = new_job(Lifetime::Forever);
     assert!(!job.is_answered(&round(&[NO_RECORD, DOWN, DOWN])));
     assert!(!job.is_answered(&round(&[NO_RECORD, NO_RECORD])));
     assert!(job.is_answered(&round(&[NO_RECORD, NO_RECORD, DOWN])));
@@ -186,15 +188,15 @@ fn write_and_search_for_lost_records_wait_for_the_last_node() {
 
 #[test]
 fn one_record_skips_the_job_and_is_extended_but_not_created() {
-    let job = after(new_job(AFTER_LAST_CALL), &[NO_RECORD, NO_RECORD, record(5)]);
+    let job = after(new_job(Lifetime::Forever), &[NO_RECORD, NO_RECORD, record(5)]);
     assert!(job.has_found_record());
-    assert_eq!(writes(&job), [(LIFE, false); 3]);
+    assert_eq!(writes(&job), [(FOREVER, false); 3]);
 }
 
 #[test]
 fn record_of_one_node_is_found() {
     let found = Record::found_by(&round(&[NO_RECORD, NO_RECORD, record(5)]));
-    assert_eq!(found, Some(Record { since: Some(7), by: Some("other".into()) }));
+    assert_eq!(found.map(|record| (record.since, record.by)), Some((Some(7), Some("other".into()))));
 }
 
 #[test]
@@ -245,11 +247,11 @@ fn job_that_records_first_does_not_start_again() {
 #[test]
 fn record_is_restored_only_where_both_reads_miss_it() {
     for (first, second) in [(Present, NO_RECORD), (Missing, DOWN)] {
-        let job = after(new_job(AFTER_LAST_CALL), &[record(5)]);
+        let job = after(new_job(Lifetime::Forever), &[record(5)]);
         let job = after(job, &[Present, Missing, first]);
         assert_eq!(job.state(), JobState::Rereading { not_before: at(0) + job.node_timeout });
         let job = after(job, &[record(600), NO_RECORD, second]);
-        assert_eq!(writes(&job), [(LIFE, false), (LIFE, true), (LIFE, false)]);
+        assert_eq!(writes(&job), [(FOREVER, false), (FOREVER, true), (FOREVER, false)]);
         assert_eq!(job.value.as_bytes(), b"done:7:other");
     }
 }
@@ -283,22 +285,13 @@ fn restored_copy_expires_a_minute_before_the_record() {
 }
 
 #[test]
-fn watch_without_a_quorum_for_half_a_life_is_blind() {
-    assert_eq!(AFTER_LAST_CALL.watch_interval(), Some(Duration::from_secs(10)));
-    let mut watch = RecordWatch::new(AFTER_LAST_CALL, at(0));
-    watch.receive(&round_at(at(10), &[Missing, Present]), Quorum::of(3), at(12));
-    watch.receive(&round_at(at(20), &[Missing, DOWN, DOWN]), Quorum::of(3), at(22));
-    assert_eq!(watch.blind_for(at(309)), None);
-    assert_eq!(watch.blind_for(at(310)), Some(Duration::from_secs(300)));
-}
-
-#[test]
-fn blind_watch_stays_blind_when_the_quorum_is_back() {
-    let mut watch = RecordWatch::new(AFTER_LAST_CALL, at(0));
-    for asked_at in [299, 310] {
-        watch.receive(&round_at(at(asked_at), &[Missing, Missing]), Quorum::of(3), at(asked_at + 1));
-    }
-    assert_eq!(watch.blind_for(at(311)), Some(Duration::from_secs(300)));
+fn job_that_runs_if_unknown_still_needs_a_majority_without_a_record() {
+    let mut job = new_job(AFTER_WRITING);
+    assert!(!job.can_start(&round(&[NO_RECORD, doubtful(9), DOWN])));
+    job.record.runs_if_unknown = true;
+    assert!(job.can_start(&round(&[NO_RECORD, doubtful(9), DOWN])));
+    assert!(!job.can_start(&round(&[DOWN, doubtful(9), DOWN])));
+    assert!(!job.can_start(&round(&[doubtful(9), doubtful(9), record(5)])));
 }
 
 #[test]

@@ -7,17 +7,21 @@
 //!
 //! That holds only if the time is true for each node. So it is never copied from another node, and an
 //! extension never creates the key: the node may have been flushed since it was read. A node that goes back to
-//! an older snapshot can still vouch for a period whose record it has lost.
+//! an older snapshot can still vouch for a period whose record it has lost, until a running schedule restores
+//! that record.
+//!
+//! Each periodic call stores this record, too, so that operators can find the job and its periods.
 
 use std::time::Duration;
 
 use super::fencing::marker::VoteCheck;
+use super::once::records_found;
 use super::quorum::Quorum;
 use super::round::Round;
 use super::time::Ttl;
 use super::wire::{Answer, Command, Key, NodeIndex, Usage, Value};
 
-/// How long the record of a schedule outlives that of its latest period.
+/// How long the record of a schedule lives beyond two periods.
 const GRACE: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The record of a schedule. Its value is `schedule:{milliseconds since 1970}:{name}`.
@@ -32,13 +36,22 @@ pub struct ScheduleRenewal {
     pub since: Duration,
     /// The end of the present period. A later time in a record comes from a clock that was ahead.
     pub period_end: Duration,
-    /// The life of the present period's record.
-    pub record_life: Duration,
+    /// The length of the present period.
+    pub period_length: Duration,
 }
 
 impl ScheduleRecord {
-    pub fn read(&self) -> Command {
-        Command::Inspect { key: self.key.with(Usage::Untracked) }
+    pub fn read(key: &Key) -> Command {
+        Command::Inspect { key: key.with(Usage::Untracked) }
+    }
+
+    /// Returns the schedule of a job, from the answers to a [read](Self::read). A node that was down during an edit
+    /// still has the former schedule, so the one that most nodes show counts, and after a tie the one that began last.
+    pub fn found_by(key: &Key, read: &Round) -> Option<Self> {
+        let shown = || records_found(read).filter_map(|record| parse(&record.value));
+        let nodes_with = |name| shown().filter(|(_, other)| *other == name).count();
+        let (_, name) = shown().max_by_key(|(since, name)| (nodes_with(*name), *since))?;
+        Some(ScheduleRecord { key: key.clone(), name: name.to_owned() })
     }
 
     /// Returns whether a majority has known the schedule at `time`, from the answers to a [read](Self::read).
@@ -67,7 +80,7 @@ impl ScheduleRecord {
         Command::Extend {
             key: self.key.with(Usage::WrittenRecord),
             value: found.cloned().unwrap_or_else(|| Value::from_wire(new().as_bytes())),
-            ttl: Ttl::from_duration(renewal.record_life + GRACE),
+            ttl: Ttl::from_duration(renewal.period_length * 2 + GRACE),
             restore_missing: found.is_none(),
             vote_check: VoteCheck::ByClient,
         }
@@ -76,10 +89,15 @@ impl ScheduleRecord {
     /// Returns the value in an answer if it names this schedule, and a time that is not after `time`.
     fn found<'a>(&self, answer: &'a Answer, time: Duration) -> Option<&'a Value> {
         let Answer::Seen(Some(record)) = answer else { return None };
-        let text = str::from_utf8(record.value.as_bytes()).ok()?;
-        let (since, name) = text.strip_prefix("schedule:")?.split_once(':')?;
-        (name == self.name && since.parse::<u128>().ok()? <= time.as_millis()).then_some(&record.value)
+        let (since, name) = parse(&record.value)?;
+        (name == self.name && since <= time.as_millis()).then_some(&record.value)
     }
+}
+
+/// Returns the time and the name in the value of a record.
+fn parse(value: &Value) -> Option<(u128, &str)> {
+    let (since, name) = str::from_utf8(value.as_bytes()).ok()?.strip_prefix("schedule:")?.split_once(':')?;
+    Some((since.parse().ok()?, name))
 }
 
 #[cfg(test)]
@@ -127,11 +145,24 @@ mod tests {
         }
     }
 
+    #[test]
+    fn schedule_of_most_nodes_counts_and_then_the_latest() {
+        let [old, new] = ["schedule:1:hourly", "schedule:2:daily"].map(stored);
+        for (answers, expected) in [
+            ([old.clone(), new.clone(), old.clone()], Some("hourly")),
+            ([new, old, DOWN], Some("daily")),
+            ([MISSING, stored("done"), DOWN], None),
+        ] {
+            let found = ScheduleRecord::found_by(&record().key, &round(&answers));
+            assert_eq!(found.map(|record| record.name).as_deref(), expected, "{answers:?}");
+        }
+    }
+
     /// Guarantee: One run of a job
     #[test]
     fn renewal_keeps_the_time_of_each_node_and_copies_none() {
         let [since, period_end] = [5, 10].map(Duration::from_secs);
-        let renewal = ScheduleRenewal { since, period_end, record_life: Duration::from_secs(600) };
+        let renewal = ScheduleRenewal { since, period_end, period_length: Duration::from_secs(5) };
         let [old, next, future, other] =
             ["schedule:1:daily", "schedule:10000:daily", "schedule:10001:daily", "schedule:1:hourly"]
                 .map(stored);

@@ -141,7 +141,7 @@ impl Inspection {
 }
 
 /// Includes why nodes cannot vote yet: without `+info`, a new client finds them so.
-pub(super) fn no_quorum(context: &ClientContext, mut report: Report) -> InspectError {
+pub(in crate::api) fn no_quorum(context: &ClientContext, mut report: Report) -> InspectError {
     report.explain_waits(|node, from| context.why_it_waits(node, Use::Read, from));
     InspectError::NoQuorum(Box::new(report))
 }

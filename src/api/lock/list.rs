@@ -14,6 +14,7 @@ use crate::api::lock::inspect::{Inspection, no_quorum};
 use crate::client::Client;
 use crate::client::context::ClientContext;
 use crate::error::{InspectError, SettingsError};
+use crate::node::ScanTarget;
 use crate::protocol::round::Round;
 use crate::protocol::settings::{LockConfig, check_namespace, check_resource};
 use crate::protocol::wire::{Answer, Command, Key, KeyState, NodeIndex, Refusal, Unknown};
@@ -89,11 +90,8 @@ pub(crate) async fn list(
     limit: usize,
 ) -> Result<LockList, InspectError> {
     check(namespace, prefix, limit)?;
-    let node_timeout = client.config().node_timeout.max(MIN_TIMEOUT);
-    let quorum_timeout = node_timeout.max(MIN_QUORUM_TIMEOUT);
-    let config = LockConfig { node_timeout, quorum_timeout, ..LockConfig::clone(client.config()) };
-    let search = Search { context: &client.context, config, namespace };
-    let (names, scanned) = search.scan(prefix, limit).await?;
+    let search = Search::new(client, namespace);
+    let (names, scanned) = search.scan(ScanTarget::Locks, prefix, limit).await?;
     let is_complete = names.len() <= limit;
     let names: Vec<_> = names.into_iter().take(limit).collect();
     let mut locks = Vec::new();
@@ -121,32 +119,44 @@ fn check(namespace: &str, prefix: &[u8], limit: usize) -> Result<(), SettingsErr
     Ok(())
 }
 
-struct Search<'a> {
+pub(in crate::api) struct Search<'a> {
     context: &'a ClientContext,
     config: LockConfig,
     namespace: &'a str,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    pub(in crate::api) fn new(client: &'a Client, namespace: &'a str) -> Self {
+        let node_timeout = client.config().node_timeout.max(MIN_TIMEOUT);
+        let quorum_timeout = node_timeout.max(MIN_QUORUM_TIMEOUT);
+        let config = LockConfig { node_timeout, quorum_timeout, ..LockConfig::clone(client.config()) };
+        Search { context: &client.context, config, namespace }
+    }
+
     /// Returns the names, and the nodes that have finished their scan. These nodes are a majority.
-    async fn scan(
+    pub(in crate::api) async fn scan(
         &self,
+        target: ScanTarget,
         prefix: &[u8],
         limit: usize,
     ) -> Result<(BTreeSet<Vec<u8>>, Vec<NodeIndex>), InspectError> {
         let Search { context, config, namespace } = self;
+        let key = match target {
+            ScanTarget::Locks => Key::of_lock,
+            ScanTarget::Schedules => Key::of_record,
+        };
         // Shows which nodes can vote. An ACL that allows the prefix also allows this key.
-        let probe = Command::Inspect { key: Key::of_lock(namespace, &[prefix, b"\0"].concat()) };
+        let probe = Command::Inspect { key: key(namespace, &[prefix, b"\0"].concat()) };
         let mut round = context.ask_all(config, &probe).await;
         if round.count_votes() < config.quorum.majority() {
             return Err(no_quorum(context, round.report(config)));
         }
-        let (start, mut scans) = (Key::of_lock(namespace, prefix), FuturesUnordered::new());
+        let (start, mut scans) = (key(namespace, prefix), FuturesUnordered::new());
         for (index, node) in context.nodes.iter().enumerate() {
             if round.answer(index).is_some_and(|answer| !answer.is_not_a_vote()) {
                 round.ask(index);
                 // One more, because the key that is only the namespace is no lock.
-                let scan = node.scan(&start, limit.saturating_add(1));
+                let scan = node.scan(target, &start, limit.saturating_add(1));
                 scans.push(async move { (index, scan.await) });
             }
         }
@@ -225,7 +235,7 @@ mod tests {
             Deliveries::of(|| reply.answer(Answer::Seen(None)))
         }
 
-        fn scan(&self, _: &Key, _: usize) -> ScanFuture {
+        fn scan(&self, _: ScanTarget, _: &Key, _: usize) -> ScanFuture {
             Box::pin(std::future::pending())
         }
     }
@@ -239,7 +249,7 @@ mod tests {
             ClientContext::new(Environment { nodes: Box::new([Arc::new(EndlessScan)]), ..environment });
         let config = LockConfig { node_timeout: MIN_TIMEOUT, ..config };
         let search = Search { context: &context, config, namespace: "redlock" };
-        let scan = tokio::time::timeout(Duration::from_secs(61), search.scan(b"", 1));
+        let scan = tokio::time::timeout(Duration::from_secs(61), search.scan(ScanTarget::Locks, b"", 1));
         let error = scan.await.expect("it ends").expect_err("no node has finished").to_string();
         assert!(error.contains("no reply for 60.0s: check the load"), "{error}");
     }

@@ -11,6 +11,7 @@ use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
+use super::local::timestamp;
 use crate::error::SettingsError;
 use crate::protocol::text::printable;
 
@@ -80,8 +81,7 @@ impl Calendar {
     }
 
     fn in_zone(&self, time: Duration) -> ZonedDateTime {
-        let time = time.as_secs().try_into().ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
-        ZonedDateTime::new(time.unwrap_or(Timestamp::MAX), self.zone.clone())
+        ZonedDateTime::new(timestamp(time), self.zone.clone())
     }
 }
 

@@ -1,62 +1,102 @@
 //! Reads and renews the [record of a schedule](crate::protocol::schedule) on the nodes.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::OnceJob;
-use super::name::with_slot;
+use super::slot::Slot;
 use super::timetable::{Occurrence, Timetable};
-use crate::client::Client;
-use crate::error::AcquireError;
+use crate::error::{AcquireError, DoubtCause};
 use crate::protocol::event::FailureReason;
 use crate::protocol::once::has_record;
 use crate::protocol::round::Round;
 use crate::protocol::schedule::{ScheduleRecord, ScheduleRenewal};
-use crate::protocol::wire::{Command, NodeIndex};
+use crate::protocol::text::printable;
+use crate::protocol::wire::{Command, Key, NodeIndex};
 
 pub(super) struct Registration {
-    client: Arc<Client>,
-    record: ScheduleRecord,
+    job: OnceJob,
+    timetable: Timetable,
+    key: Key,
     /// The nodes have stored or shown a record of the job.
     was_accepted: AtomicBool,
 }
 
 impl Registration {
     pub(super) fn new(job: &OnceJob, timetable: &Timetable) -> Self {
-        // No slot has an empty name, and an ACL that allows the records of a job allows this one.
-        let record =
-            ScheduleRecord { key: job.record_key(&with_slot(&job.name, "")), name: timetable.name() };
-        Registration { client: job.request.client.clone(), record, was_accepted: AtomicBool::new(false) }
+        let (key, was_accepted) = (job.schedule_key(), AtomicBool::new(false));
+        Registration { job: job.clone(), timetable: timetable.clone(), key, was_accepted }
     }
 
     /// Returns `None` while silent nodes could change the answer.
     pub(super) async fn was_known_at(&self, time: Duration) -> Option<bool> {
-        self.record.was_known_at(time, &self.ask(|_| self.record.read()).await, self.client.config().quorum)
+        let (read, record, _) = self.read().await;
+        record.was_known_at(time, &read, self.job.request.client.config().quorum)
     }
 
-    /// A record that begins anew covers `period`, unless that `is_uncertain` at the time of the write.
+    /// For a late start in `period`. A scheduler such as Kubernetes makes up for the last time of a schedule that was
+    /// edited, although the former schedule has done that work under another slot.
+    pub(super) async fn run_on_other_schedule(&self, period: &Occurrence) -> Option<DoubtCause> {
+        let (_, _, other) = self.read().await;
+        let other = Timetable::named(&other?)?;
+        let latest = other.period_at(self.job.now());
+        let done = latest.start;
+        let is_done = done > period.previous().start
+            && self.job.inspect_slot(&Slot::Period(latest)).await.is_ok_and(|status| status.is_done());
+        is_done.then(|| DoubtCause::OtherSchedule {
+            own: self.timetable.to_string(),
+            other: other.to_string(),
+            done,
+        })
+    }
+
+    /// For a call of `run`, which cannot tell what the nodes have lost in the present period. The call may have
+    /// waited, so this is not about the call's own period.
+    pub(super) async fn renew_for_call(&self) {
+        _ = self.renew(|| self.timetable.slot_at(self.job.now()), || true).await;
+    }
+
+    /// A record that begins anew covers the `present` period, unless that `is_uncertain`. Both are asked again just
+    /// before the write.
     ///
     /// Fails unless a majority has the record afterwards: with an error if the nodes refuse it for good.
     pub(super) async fn renew(
         &self,
-        period: &Occurrence,
+        present: impl Fn() -> Occurrence,
         is_uncertain: impl Fn() -> bool,
     ) -> Result<(), Option<AcquireError>> {
-        let (config, record) = (self.client.config(), &self.record);
-        let read = self.ask(|_| record.read()).await;
-        let since = if is_uncertain() { period.end } else { period.start };
-        let renewal = ScheduleRenewal { since, period_end: period.end, record_life: period.record_life };
-        let removal = |node| record.removal(&renewal, &read, node);
-        if (0..config.quorum.nodes()).any(|node| removal(node).is_some()) {
-            self.ask(|node| removal(node).unwrap_or_else(|| record.read())).await;
+        let config = self.job.request.client.config();
+        let renewal = || {
+            let period = present();
+            let since = if is_uncertain() { period.end } else { period.start };
+            ScheduleRenewal { since, period_end: period.end, period_length: period.length() }
+        };
+        let (read, record, other) = self.read().await;
+        if let Some(other) = other {
+            self.job.warnings().warn(format_args!(
+                "had the schedule {}, and now has {}. After an edit, ignore this. If both are in use, they can skip or \
+                 repeat each other's runs: give each its own name",
+                printable(&Timetable::in_words(&other)),
+                printable(&self.timetable.to_string()),
+            ));
         }
-        let written = self.ask(|node| record.write(&renewal, &read, node)).await;
+        // A node that hangs must not delay each of the three rounds.
+        let is_answered = |round: &Round| {
+            (0..config.quorum.nodes()).all(|node| round.answer(node).is_some() || read.is_late(node))
+        };
+        let first = renewal();
+        let removal = |node| record.removal(&first, &read, node);
+        if (0..config.quorum.nodes()).any(|node| removal(node).is_some()) {
+            self.ask(|node| removal(node).unwrap_or_else(|| ScheduleRecord::read(&self.key)), is_answered)
+                .await;
+        }
+        let renewal = renewal();
+        let written = self.ask(|node| record.write(&renewal, &read, node), is_answered).await;
         if written.count_all(has_record) >= config.quorum.majority() {
             return Ok(());
         }
         let is_refused = FailureReason::of(&written, config, None) == FailureReason::Refused;
-        Err(is_refused.then(|| AcquireError::Refused(Box::new(written.report(config).about(&record.key)))))
+        Err(is_refused.then(|| AcquireError::Refused(Box::new(written.report(config).about(&self.key)))))
     }
 
     pub(super) fn was_accepted(&self) -> bool {
@@ -67,10 +107,22 @@ impl Registration {
         self.was_accepted.store(true, Ordering::Relaxed);
     }
 
-    async fn ask(&self, command: impl Fn(NodeIndex) -> Command) -> Round {
-        let config = self.client.config();
-        let round = self.client.context.ask_until(config, command, Round::is_complete).await;
-        if round.count_all(has_record) >= config.quorum.majority() {
+    /// Returns the answers, the record of this schedule, and the name of another schedule if the nodes have that.
+    async fn read(&self) -> (Round, ScheduleRecord, Option<String>) {
+        let read = self.ask(|_| ScheduleRecord::read(&self.key), Round::is_complete).await;
+        match ScheduleRecord::found_by(&self.key, &read) {
+            Some(found) if self.timetable.has_name(&found.name, self.job.now()) => (read, found, None),
+            other => {
+                let own = ScheduleRecord { key: self.key.clone(), name: self.timetable.name() };
+                (read, own, other.map(|other| other.name))
+            }
+        }
+    }
+
+    async fn ask(&self, command: impl Fn(NodeIndex) -> Command, is_enough: impl Fn(&Round) -> bool) -> Round {
+        let client = &self.job.request.client;
+        let round = client.context.ask_until(client.config(), command, is_enough).await;
+        if round.count_all(has_record) >= client.config().quorum.majority() {
             self.note_acceptance();
         }
         round

@@ -1,26 +1,26 @@
 //! A job that starts itself in each period.
 //!
 //! Each attempt is an ordinary call of the job, which waits for the locks until its period ends. A second loop
-//! reports the periods without a run, and a third renews the [record of the schedule](crate::protocol::schedule).
-//! They are separate, because the first one stands still while a run hangs.
+//! reports the periods without a run, a third renews the [record of the schedule](crate::protocol::schedule), and
+//! a fourth [restores](super::restoration) the record of the present period. They are separate, because the first one stands still while a run hangs.
 //!
 //! All loops follow the wall clock, also backwards. Otherwise, a clock that was ahead would stop the job in
 //! silence after its correction.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{poll_fn, ready};
-use std::iter::successors;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::future::join_all;
 
 use super::OnceJob;
-use super::outcome::{Once, Skipped};
+use super::period::Period;
 use super::registration::Registration;
+use super::restoration::{NewWaits, restore};
 use super::slot::{Slot, SlotSetting};
 use super::status::JobStatus;
 use super::success::JobResult;
@@ -28,10 +28,12 @@ use super::timetable::{Occurrence, Timetable};
 use crate::api::lock::guard::Owner;
 use crate::api::lock::handle::LockHandle;
 use crate::client::Client;
+use crate::client::kinds::job::Turn;
 use crate::error::{AcquireError, RunError, SettingsError};
 use crate::monitoring::count_missed_periods;
-use crate::protocol::text::{date_and_time, in_utc, printable};
-use crate::system::clock::{sleep_within, wall_clock};
+use crate::protocol::text::{in_utc, printable};
+use crate::protocol::wire::Value;
+use crate::system::clock::sleep_within;
 use crate::system::runtime;
 use crate::system::sync::lock;
 
@@ -48,35 +50,6 @@ const RECHECK_AFTER: Duration = Duration::from_secs(5);
 
 /// Limits the memory of a schedule that misses periods all the time.
 const MAX_DONE_RANGES: usize = 1_000;
-
-/// The period for which [`run_on_schedule`](OnceJob::run_on_schedule) runs a job. Take dates from here, and not
-/// from the clock: a run can start late, and outlast its period.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Period {
-    number: u64,
-    start: SystemTime,
-    local_start: u64,
-}
-
-impl Period {
-    /// With `cron`, the Unix time of its [start](Period::start). With [`every`](OnceJob::every), how many periods
-    /// have passed between 1970 and this one. It is the same on all machines and in each retry, so it suits an
-    /// idempotency key.
-    pub fn number(self) -> u64 {
-        self.number
-    }
-
-    /// Its scheduled time, such as 14:00:00 UTC for an hourly job.
-    pub fn start(self) -> SystemTime {
-        self.start
-    }
-
-    /// The date of its [start](Period::start) as `YYYY-MM-DD`: in the zone of `cron`, and with
-    /// [`every`](OnceJob::every) in UTC.
-    pub fn date(self) -> String {
-        date_and_time(self.local_start).0
-    }
-}
 
 impl OnceJob {
     /// Runs the job once in each period of `cron` or [`every`](OnceJob::every), on one of the machines that call
@@ -95,7 +68,8 @@ impl OnceJob {
     /// tries again after a backoff. It grows fourfold, from 1 s, or less for short periods, to a quarter of the
     /// period and at most 6 hours. If the job could not start, it is at most 5 minutes. With
     /// [`at_most_once`](OnceJob::at_most_once), a job that has started is not tried again. This call never
-    /// repeats a period that it has seen done, even if the nodes lose the record or the clock is set back.
+    /// repeats a period that it has seen done, even if the nodes lose the record or the clock is set back. It also
+    /// writes the record of the present period back to a node that restarts, fails over or loses its data.
     ///
     /// The attempts end with the period, and it is not made up for. If this client then does not know it as
     /// done, it logs a warning, and counts the period in `redlock_missed_periods_total`. With `at_most_once`, a
@@ -162,6 +136,7 @@ impl OnceJob {
                 never = schedule.report_missed_periods() => match never {},
                 error = schedule.run(until_idle, job) => Err(error),
                 refusal = schedule.keep_registered() => Err(refusal),
+                never = schedule.restore_records() => match never {},
             }
         };
         match run.await {
@@ -241,6 +216,8 @@ struct Memory {
     earliest: Duration,
     /// The start of the period that contained `earliest`, if the nodes could not vouch for it.
     waived: Option<Duration>,
+    /// The start of the last period that was seen done while it was the present one, and the value of its record.
+    record: Option<(Duration, Value)>,
 }
 
 impl Schedule {
@@ -248,13 +225,15 @@ impl Schedule {
         let job = job.no_overlap().wait();
         let slot = job.present_slot()?;
         job.check(&job.full_name(&slot))?;
+        job.begin(&slot)?;
         let SlotSetting::Periodic(timetable) = job.slot.clone() else {
             let bound = format_args!("replaced by `cron` or `every` for a job that runs on a schedule");
-            return Err(SettingsError::new("slot", slot.name(), bound));
+            return Err(SettingsError::new(job.slot.setter().unwrap_or("slot"), slot.name(), bound));
         };
         let registration = Registration::new(&job, &timetable);
-        let earliest = wall_clock(&*job.request.client.context.clock);
-        let memory = Mutex::new(Memory { done: DonePeriods::default(), earliest, waived: None });
+        let earliest = job.now();
+        let memory =
+            Mutex::new(Memory { done: DonePeriods::default(), earliest, waived: None, record: None });
         Ok(Schedule { job, timetable, registration, memory })
     }
 
@@ -352,29 +331,32 @@ impl Schedule {
     where
         F: Future<Output = T>,
     {
-        let (start, local_start) = (UNIX_EPOCH + period.start, period.local_start());
-        let call =
-            self.job.clone().in_period(period.clone()).acquire_timeout(period.end.saturating_sub(self.now()));
+        let slot = Slot::Period(period.clone());
+        let limited = self.job.clone().acquire_timeout(period.end.saturating_sub(self.now()));
+        let call = Arc::new(limited.begin(&slot)?);
+        let turn = call.wait_for_turn().await;
+        if let Ok(Turn::Done(value)) = &turn {
+            self.mark_as_done(period, value.clone());
+        }
+        let note_own_run = || self.mark_as_done(period, call.record.value_at(self.job.request.now()));
         let mut has_started = false;
         let work = async |handle: LockHandle| {
             has_started = true;
             if self.job.is_recorded_first {
-                self.mark_as_done(period);
+                note_own_run();
             }
-            let argument = Period { number: period.number, start, local_start };
-            let mut run = pin!(async { job(handle.clone(), argument).await.is_success() });
+            let mut run = pin!(async { job(handle.clone(), Period::of(period)).await.is_success() });
             let is_success = poll_fn(|context| {
                 unless_it_panics(&self.job.name, || run.as_mut().poll(context)).unwrap_or(Poll::Ready(false))
             })
             .await;
             // Also if no record can be written. But a job that has seen its loss may have stopped early.
-            if is_success && !handle.first.is_loss_seen() {
-                self.mark_as_done(period);
+            if is_success && !handle.first.is_loss_seen() && !self.job.is_recorded_first {
+                note_own_run();
             }
             if is_success { Ok(()) } else { Err(()) }
         };
-        match call.run_as(Owner::Run, work).await {
-            Ok(Once::Skipped(Skipped::Done)) => self.mark_as_done(period),
+        match limited.take_turn(Owner::Run, &slot, call.clone(), turn, work).await {
             Err(RunError::Acquire(error @ (AcquireError::Closed | AcquireError::Settings(_)))) => {
                 return Err(error);
             }
@@ -397,12 +379,47 @@ impl Schedule {
             while period.contains(self.now()) {
                 // If the period is done, its record was lost together with that of the schedule.
                 let is_uncertain = || self.has_begun_before_call(&period) || self.is_done(&period);
-                let pause = match self.registration.renew(&period, is_uncertain).await {
+                let pause = match self.registration.renew(|| period.clone(), is_uncertain).await {
                     Ok(()) => Duration::MAX,
                     Err(Some(refusal)) if !self.registration.was_accepted() => return refusal,
                     Err(_) => backoff.take(),
                 };
                 self.sleep_within(&period, self.now().saturating_add(pause)).await;
+            }
+        }
+    }
+
+    /// Renews both records whenever a node begins a new wait for its vote, and so may have lost them.
+    async fn restore_records(&self) -> ! {
+        let mut waits = NewWaits::new(&self.client().context);
+        loop {
+            let mut nodes = waits.next().await;
+            let period = self.present_period();
+            let mut backoff = Backoff::new(&period, RECHECK_AFTER);
+            let mut is_registered = false;
+            while period.contains(self.now()) {
+                let known = lock(&self.memory).record.clone().filter(|(start, _)| *start == period.start);
+                let count_before = nodes.len();
+                nodes = match known {
+                    Some((_, value)) if count_before > 0 => restore(&self.job, &period, value, nodes).await,
+                    _ => BTreeSet::new(),
+                };
+                // A node that confirms late has missed the last renewal.
+                if !is_registered || nodes.len() < count_before {
+                    // Another replica may have done the period just before the loss, so a new record must not cover it.
+                    is_registered = self.registration.renew(|| period.clone(), || true).await.is_ok();
+                }
+                if is_registered && nodes.is_empty() {
+                    break;
+                }
+                tokio::select! {
+                    biased;
+                    further = waits.next() => {
+                        nodes.extend(further);
+                        is_registered = false;
+                    }
+                    () = self.sleep_within(&period, self.now() + backoff.take()) => {}
+                }
             }
         }
     }
@@ -415,15 +432,10 @@ impl Schedule {
             let recheck_at = if undecided.is_empty() { Duration::MAX } else { self.now() + RECHECK_AFTER };
             self.sleep_within(&next, recheck_at).await;
             let (present, now) = (self.present_period(), self.now());
-            // After a pause of this process, the nodes know nothing about older periods. The record of a period
-            // can be as old as its start.
+            // After a pause of this process, the nodes know nothing about older periods.
             let is_recent =
-                |period: &Occurrence| period.start >= next.start && period.start + period.record_life > now;
-            let mut recent: Vec<_> =
-                successors(Some(present.clone()), |it| (!it.start.is_zero()).then(|| it.previous()))
-                    .skip(1)
-                    .take_while(is_recent)
-                    .collect();
+                |period: &Occurrence| period.start >= next.start && period.start + period.record_span() > now;
+            let mut recent: Vec<_> = present.clone().and_earlier().skip(1).take_while(is_recent).collect();
             recent.reverse();
             let first_open = if self.is_settled(&next) { next.end } else { next.start };
             let first_missed = lock(&self.memory).done.skip(first_open);
@@ -463,9 +475,9 @@ impl Schedule {
     /// Also notes if the period is done.
     async fn inspect(&self, period: &Occurrence) -> Option<JobStatus> {
         let status = self.job.inspect_slot(&Slot::Period(period.clone())).await.ok()?;
-        if status.is_done() {
+        if let Some(record) = &status.record {
             self.registration.note_acceptance();
-            self.mark_as_done(period);
+            self.mark_as_done(period, record.value.clone());
         }
         Some(status)
     }
@@ -474,8 +486,13 @@ impl Schedule {
         lock(&self.memory).done.skip(period.start) > period.start
     }
 
-    fn mark_as_done(&self, period: &Occurrence) {
-        lock(&self.memory).done.insert(period);
+    fn mark_as_done(&self, period: &Occurrence, value: Value) {
+        let is_present = period.contains(self.now());
+        let memory = &mut *lock(&self.memory);
+        memory.done.insert(period);
+        if is_present {
+            memory.record = Some((period.start, value));
+        }
     }
 
     /// Whether the period neither needs a run, nor counts as missed.
@@ -511,7 +528,7 @@ impl Schedule {
     }
 
     fn now(&self) -> Duration {
-        let (now, memory) = (wall_clock(&*self.client().context.clock), &mut *lock(&self.memory));
+        let (now, memory) = (self.job.now(), &mut *lock(&self.memory));
         memory.earliest = memory.earliest.min(now);
         now
     }

@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use super::timetable::{Occurrence, Timetable};
+use super::timetable::{MIN_TIME, Occurrence, Timetable};
 use crate::error::SettingsError;
-use crate::protocol::once::{FOREVER, Lifetime};
+use crate::protocol::once::{FOREVER, Lifetime, RECORD_LEAD};
 use crate::protocol::time::Ttl;
-
-/// The minimum for a period, and for `remember`.
-pub(crate) const MIN_TIME: Duration = Duration::from_secs(1);
 
 /// What the setters of a job have chosen.
 #[derive(Clone)]
@@ -32,13 +29,14 @@ impl SlotSetting {
         };
     }
 
-    fn setter(&self) -> Option<&'static str> {
+    pub(super) fn setter(&self) -> Option<&'static str> {
         match self {
             SlotSetting::Unset | SlotSetting::Ambiguous(..) => None,
-            SlotSetting::One(_) => Some("slot"),
-            SlotSetting::Periodic(Timetable::Every(_)) => Some("every"),
+            SlotSetting::One(Slot::Named { .. }) => Some("slot"),
+            SlotSetting::One(Slot::Period(_)) => Some("pin_period"),
             #[cfg(feature = "cron")]
             SlotSetting::Periodic(Timetable::Cron(_)) => Some("cron"),
+            SlotSetting::Periodic(_) => Some("every"),
         }
     }
 
@@ -102,12 +100,14 @@ impl Slot {
         }
     }
 
-    /// How long the slot is recorded as done.
+    /// How long the slot is recorded as done. The record of a period outlasts its span even if it is written early.
     pub(super) fn lifetime(&self) -> Lifetime {
         match self {
             Slot::Named { remember: Duration::MAX, .. } => Lifetime::Forever,
             Slot::Named { remember, .. } => Lifetime::AfterWriting(Ttl::from_duration(*remember)),
-            Slot::Period(period) => Lifetime::AfterLastCall(Ttl::from_duration(period.record_life)),
+            Slot::Period(period) => {
+                Lifetime::AfterWriting(Ttl::from_duration(period.record_span() + RECORD_LEAD))
+            }
         }
     }
 

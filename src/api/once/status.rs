@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::slot::Slot;
 use crate::api::lock::inspect::Inspection;
-use crate::error::{InspectError, evicted_until};
+use crate::error::{DoubtCause, InspectError};
 use crate::protocol::once::{EndOfDoubt, Record, RecordKey, is_not_done};
 use crate::protocol::report::Report;
 use crate::protocol::round::Round;
@@ -19,8 +19,8 @@ use crate::protocol::text::{in_utc, printable};
 #[derive(Clone, Debug)]
 pub struct JobStatus {
     lock_name: String,
-    record: Option<Record>,
-    doubt: Option<EndOfDoubt>,
+    pub(super) record: Option<Record>,
+    pub(super) doubt: Option<DoubtCause>,
     lock: Inspection,
     /// The replies about the record.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
@@ -42,6 +42,7 @@ impl JobStatus {
             EndOfDoubt::At(time) => EndOfDoubt::At(slot.first_start_from(time)),
             EndOfDoubt::Bootstrap => end,
         });
+        let doubt = doubt.map(DoubtCause::Evicted);
         if record.is_none() && doubt.is_none() && !is_not_done(round, majority) {
             return Err(InspectError::NoQuorum(Box::new(round.report(config))));
         }
@@ -68,10 +69,7 @@ impl JobStatus {
     /// When the answer stops being [unknown](JobStatus::is_unknown): the same time as in the error. `None` also
     /// for a slot that is remembered for ever, whose doubt only [`bootstrap`](crate::Redlock::bootstrap) ends.
     pub fn unknown_until(&self) -> Option<SystemTime> {
-        match self.doubt? {
-            EndOfDoubt::At(time) => Some(UNIX_EPOCH + time),
-            EndOfDoubt::Bootstrap => None,
-        }
+        self.doubt.as_ref()?.until()
     }
 
     /// When the slot was done, by the clock of the machine that ran it. With
@@ -102,8 +100,8 @@ impl JobStatus {
 
 impl fmt::Display for JobStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_unknown() {
-            return write!(f, "unknown: {}", evicted_until(self.unknown_until()));
+        if let Some(doubt) = &self.doubt {
+            return write!(f, "unknown: {doubt}");
         }
         let Some(record) = &self.record else { return f.write_str("not done") };
         f.write_str("done")?;

@@ -8,7 +8,7 @@ use redlock_quorum::internal::slot_lock;
 
 use crate::exit::CommandError;
 use crate::locked::{once, run};
-use crate::operator::{change, list, status};
+use crate::operator::{change, jobs, list, status};
 use crate::options::{Options, Verb};
 use crate::slots::job_name;
 use crate::voters::connect;
@@ -18,6 +18,7 @@ pub(crate) async fn execute(options: Options) -> Result<ExitCode, CommandError> 
     match verb {
         Verb::Run(options) => run::run(&options, &connection).await,
         Verb::Once(options) => once::once(&options, &connection).await,
+        Verb::Jobs(options) => jobs::jobs(&options, &connection).await,
         Verb::List { prefix, limit, json } => {
             let redlock = connect(connection.builder()?.read_only()).await?;
             let prefix = prefix.unwrap_or_default();

@@ -78,7 +78,7 @@ pub(crate) fn named_state_as_json(lock: &[u8], state: &Inspection, job: Option<&
 }
 
 /// Formats a time for other programs.
-fn in_words(time: Option<SystemTime>) -> Option<String> {
+pub(crate) fn in_words(time: Option<SystemTime>) -> Option<String> {
     let time = jiff::Timestamp::try_from(time?).ok()?;
     Some(time.to_string())
 }

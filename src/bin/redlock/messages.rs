@@ -62,6 +62,20 @@ pub(crate) fn print(text: impl Display) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
+pub(crate) fn print_table<const N: usize>(heading: [&str; N], rows: impl Iterator<Item = [String; N]>) {
+    /// A longer entry does not widen the column of all other lines.
+    const MAX_WIDTH: usize = 60;
+    let rows: Vec<_> = [heading.map(str::to_owned)].into_iter().chain(rows).collect();
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        let widths = rows.iter().map(|row| row[column].chars().count());
+        widths.filter(|width| *width <= MAX_WIDTH).max().unwrap_or_default()
+    });
+    for row in &rows {
+        let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        print(cells.join("  ").trim_end());
+    }
+}
+
 /// Cuts a misplaced argument where a password can begin: in a URL, after the `=` of a variable, and in a login.
 pub(crate) fn without_secret(word: &str) -> String {
     let after = |mark: &str| Some(word.find(mark)? + mark.len());

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ZonedDateTime};
-use redlock_quorum::internal::{Occurrence, parse_slot_lock, period_in_utc, period_of_cron, printable};
+use redlock_quorum::internal::{Occurrence, parse_slot_lock, period_in_zone, period_of_cron, printable};
 use redlock_quorum::{InspectError, Inspection, JobStatus, OnceJob, Redlock};
 
 use crate::exit::CommandError;
@@ -13,15 +13,16 @@ use crate::exit::CommandError;
 /// changed, if their periods were counted in UTC.
 const MAX_UTC_PERIOD: Duration = Duration::from_secs(3_600);
 
-/// How long the record of a longer period lives after the last call, and so the longest period.
-pub(crate) const LOCAL_RECORD_LIFE: Duration = Duration::from_hours(7 * 24);
-
 /// Common values of `TZ` for which the fallback to UTC is right.
 const UTC_ALIASES: [&str; 4] = ["UTC", "Etc/UTC", "GMT", "Etc/GMT"];
 
 /// Reads the wall clock.
 pub(crate) fn since_1970() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+pub(crate) fn seconds_since_1970(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 /// Reads the schedule of `--cron`, and returns its slot at this moment.
@@ -32,26 +33,10 @@ pub(crate) fn present_occurrence(schedule: &str) -> Result<Occurrence, String> {
 /// Returns the slot of `--every` at this moment.
 pub(crate) fn present_period(length: Duration) -> Occurrence {
     if length <= MAX_UTC_PERIOD {
-        return period_in_utc(since_1970(), length);
+        return period_in_zone(since_1970(), length, TimeZone::UTC);
     }
-    local_period(&ZonedDateTime::now(), length)
-}
-
-fn local_period(now: &ZonedDateTime, length: Duration) -> Occurrence {
-    let local_seconds = now.timestamp().as_second() + i64::from(now.offset().seconds());
     // Local periods have whole seconds. This is part of the data format.
-    let whole = Duration::from_secs(length.as_secs());
-    let mut period = period_in_utc(Duration::from_secs(local_seconds.unsigned_abs()), whole);
-    // The offset can have changed since the period began. If in doubt, an earlier start is safe.
-    let start = || {
-        let local =
-            TimeZone::UTC.to_datetime(Timestamp::from_second(period.start.as_secs().try_into().ok()?).ok()?);
-        let start = now.time_zone().to_ambiguous_timestamp(local).earlier().ok()?;
-        Some(Duration::from_secs(start.as_second().try_into().ok()?))
-    };
-    let start = start().unwrap_or_default();
-    (period.start, period.end, period.record_life) = (start, start + whole, LOCAL_RECORD_LIFE);
-    period
+    period_in_zone(since_1970(), Duration::from_secs(length.as_secs()), TimeZone::system())
 }
 
 /// Fails if `--every` would count its periods in another zone than the one that is configured. A machine with
@@ -118,27 +103,5 @@ pub(crate) async fn inspect(
     match std::str::from_utf8(lock).ok().and_then(|lock| job_of(redlock, lock)) {
         Some(job) => job.inspect().await.map(|status| (status.lock().clone(), Some(status))),
         None => Ok((redlock.mutex(lock).inspect().await?, None)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A later start would let a missing record count in a ledger that began after the job has run.
-    #[test]
-    fn local_period_begins_with_the_offset_of_its_own_start() {
-        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("a rule");
-        for (now, hours, start) in [
-            ("2027-01-08T12:00:00Z", 24, "2027-01-07T23:00:00Z"),
-            ("2027-03-28T12:00:00Z", 24, "2027-03-27T23:00:00Z"),
-            ("2027-10-31T12:00:00Z", 24, "2027-10-30T22:00:00Z"),
-            // It is 02:30 for the second time.
-            ("2027-10-31T01:30:00Z", 2, "2027-10-31T00:00:00Z"),
-        ] {
-            let [now, start] = [now, start].map(|time| time.parse::<Timestamp>().expect("a time"));
-            let period = local_period(&ZonedDateTime::new(now, zone.clone()), Duration::from_hours(hours));
-            assert_eq!(period.start.as_secs(), start.as_second().unsigned_abs(), "{now}");
-        }
     }
 }

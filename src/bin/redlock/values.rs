@@ -7,7 +7,6 @@ use std::time::Duration;
 use redlock_quorum::internal::{MAX_PERMITS, MIN_SLOT_TIME, check_name, has_scheme, parse_duration};
 
 use crate::messages::without_secret;
-use crate::slots::LOCAL_RECORD_LIFE;
 
 /// Messages would show the password in such a name, and the command would use other servers than the user
 /// means.
@@ -118,8 +117,8 @@ fn time_of_slot(text: &str) -> Result<Duration, String> {
 /// Reads the period of a schedule.
 pub(crate) fn period(text: &str) -> Result<Duration, String> {
     let period = time_of_slot(text)?;
-    // If the record expired within a period, the program could run twice.
-    if period > LOCAL_RECORD_LIFE {
+    // Cron cannot start a longer period evenly.
+    if period > Duration::from_hours(7 * 24) {
         return Err("must be at most 7d. For a monthly job, use --cron '@monthly UTC'".to_owned());
     }
     Ok(period)

@@ -15,7 +15,7 @@ use crate::client::call::Call;
 use crate::client::kinds::mutex;
 use crate::config::client::ClientConfig;
 use crate::node::backend::{Backend, Started};
-use crate::node::{Deliveries, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
+use crate::node::{Deliveries, Node, NodeEvents, ReplySender, ScanFuture, ScanTarget, Watcher};
 use crate::protocol::wire::{Command, Key, Value};
 use crate::system::sync::lock;
 use crate::system::thread::BackgroundThread;
@@ -70,8 +70,8 @@ impl Node for Filter<Arc<dyn Node>> {
         true
     }
 
-    fn scan(&self, prefix: &Key, limit: usize) -> ScanFuture {
-        self.inner.scan(prefix, limit)
+    fn scan(&self, target: ScanTarget, prefix: &Key, limit: usize) -> ScanFuture {
+        self.inner.scan(target, prefix, limit)
     }
 }
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::client::call::Call;
 use crate::client::claim::CheckedLock;
+use crate::client::kinds::job_warnings::JobWarnings;
 use crate::error::{AcquireError, Held};
 use crate::protocol::claim::holder::HolderStatus;
 use crate::protocol::reservation::is_reservation;
-use crate::protocol::text::printable;
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Command, Usage};
 use crate::system::clock::{sleep_until, sleep_within, wall_clock};
@@ -25,10 +25,8 @@ const MIN_WAIT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_secs(1);
 
 pub(crate) struct WaitLimit {
-    job: String,
     times: ScheduledTimes,
-    /// Set by the command, which has no log.
-    print_warning: Option<fn(&str)>,
+    warnings: JobWarnings,
     /// Outlives the algorithm, which starts again after a sleep of the caller.
     has_warned: AtomicBool,
 }
@@ -51,8 +49,8 @@ enum Obstacle {
 }
 
 impl WaitLimit {
-    pub(crate) fn new(job: String, times: ScheduledTimes, print_warning: Option<fn(&str)>) -> Self {
-        WaitLimit { job, times, print_warning, has_warned: AtomicBool::new(false) }
+    pub(crate) fn new(times: ScheduledTimes, warnings: JobWarnings) -> Self {
+        WaitLimit { times, warnings, has_warned: AtomicBool::new(false) }
     }
 
     /// Completes when the call must give up, with its error. `shared` is the lock that all slots share, and
@@ -96,16 +94,10 @@ impl WaitLimit {
     }
 
     fn warn_once(&self, reason: &str, error: &AcquireError) {
-        if self.has_warned.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        let job = printable(&self.job);
-        let warning = format!(
-            "the job {job} still waits at its next scheduled time, and gives up at the third, because {reason}: {error}"
-        );
-        warn!("{warning}");
-        if let Some(print) = self.print_warning {
-            print(&warning);
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            self.warnings.warn(format_args!(
+                "still waits at its next scheduled time, and gives up at the third, because {reason}: {error}"
+            ));
         }
     }
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod job;
 pub(crate) mod job_wait;
+pub(crate) mod job_warnings;
 pub(crate) mod mutex;
 pub(crate) mod rwlock;
 pub(crate) mod semaphore;

@@ -16,7 +16,7 @@ use crate::config::address::MEMORY;
 use crate::config::client::ClientConfig;
 use crate::error::ConnectError;
 use crate::node::backend::{Backend, Environment, SharedVoters, Started, holder_of, runtime_of};
-use crate::node::{Deliveries, Node, NodeEvents, ReplySender, ScanFuture, Watcher};
+use crate::node::{Deliveries, Node, NodeEvents, ReplySender, ScanFuture, ScanTarget, Watcher};
 use crate::protocol::store::{Messenger, Store};
 use crate::protocol::time::Instant;
 use crate::protocol::wire::{Answer, Command, Key, Refusal, Value, Waiter};
@@ -226,7 +226,7 @@ impl Node for ProcessNode {
         self.sender.channel.is_closed()
     }
 
-    fn scan(&self, prefix: &Key, limit: usize) -> ScanFuture {
+    fn scan(&self, _: ScanTarget, prefix: &Key, limit: usize) -> ScanFuture {
         let shared = lock(&SHARED);
         let names = shared.store.names_after(shared.now(), prefix).take(limit.saturating_add(1));
         Box::pin(std::future::ready(Ok(names.collect())))

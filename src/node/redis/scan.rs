@@ -12,6 +12,7 @@ use super::ledger::questions::time_in;
 use super::mailbox::Mailbox;
 use super::pipeline::NodeRequest;
 use super::state::ConnectionState;
+use crate::node::ScanTarget;
 use crate::protocol::wire::{Key, Refusal, Unknown};
 
 /// How many keys of the database the server looks at for the first page, which must not be too large even
@@ -32,6 +33,7 @@ pub(super) async fn scan(
     mailbox: &Mailbox,
     target: &Target,
     state: &watch::Receiver<ConnectionState>,
+    wanted: ScanTarget,
     prefix: &Key,
     limit: usize,
 ) -> Result<BTreeSet<Vec<u8>>, Unknown> {
@@ -44,11 +46,18 @@ pub(super) async fn scan(
     let mut endings = BTreeSet::new();
     // Without the time, the inspection of each name finds out whether its shadow has ended.
     let now = ask(redis::cmd("TIME")).await?.as_sequence().and_then(time_in).unwrap_or(0) / 1_000;
-    for source in [Source::Keys, Source::Shadows { now }] {
+    let (sources, ending, permissions): (&[Source], &[u8], _) = match wanted {
+        ScanTarget::Locks => {
+            (&[Source::Keys, Source::Shadows { now }], b"", "listing locks needs +scan and +hscan")
+        }
+        ScanTarget::Schedules => (&[Source::Shadows { now }], b":", "listing jobs needs +hscan"),
+    };
+    for source in sources {
         let (mut cursor, mut count) = (b"0".to_vec(), FIRST_COUNT);
         let start = source.start(prefix);
         while endings.len() <= limit {
-            let (next, items) = page(ask(source.question(prefix, &cursor, count)).await?, target)?;
+            let (next, items) =
+                page(ask(source.question(prefix, ending, &cursor, count)).await?, target, permissions)?;
             for name in source.names(&items) {
                 endings.insert(name.strip_prefix(&start[..]).ok_or(Unknown::UnexpectedReply)?.to_vec());
             }
@@ -81,12 +90,12 @@ impl Source {
         }
     }
 
-    fn question(self, prefix: &Key, cursor: &[u8], count: usize) -> Cmd {
+    fn question(self, prefix: &Key, ending: &[u8], cursor: &[u8], count: usize) -> Cmd {
         let mut question = match self {
             Source::Keys => redis::cmd("SCAN"),
             Source::Shadows { .. } => redis::cmd("HSCAN").arg(prefix.ledger().concat()).take(),
         };
-        question.arg(cursor).arg("MATCH").arg(pattern(&self.start(prefix))).arg("COUNT").arg(count);
+        question.arg(cursor).arg("MATCH").arg(pattern(&self.start(prefix), ending)).arg("COUNT").arg(count);
         if let Source::Keys = self {
             question.arg("TYPE").arg("string");
         }
@@ -102,20 +111,19 @@ impl Source {
     }
 }
 
-fn pattern(prefix: &[u8]) -> Vec<u8> {
+/// `ending` has no character with a meaning in a pattern.
+fn pattern(prefix: &[u8], ending: &[u8]) -> Vec<u8> {
     let escaped =
         prefix.iter().flat_map(|byte| br"*?[\".contains(byte).then_some(b'\\').into_iter().chain([*byte]));
-    escaped.chain(*b"*").collect()
+    escaped.chain(*b"*").chain(ending.iter().copied()).collect()
 }
 
 /// Returns the next cursor, and the strings of the page.
-fn page(reply: Wire, target: &Target) -> Result<(Vec<u8>, Vec<Vec<u8>>), Unknown> {
+fn page(reply: Wire, target: &Target, permissions: &str) -> Result<(Vec<u8>, Vec<Vec<u8>>), Unknown> {
     match reply {
         Wire::ServerError(error) => {
             Err(Unknown::Refused(match refusal(&error, |text| target.printable(text)) {
-                Refusal::NoPermission(_) => {
-                    Refusal::NoPermission(Some("listing locks needs +scan and +hscan".into()))
-                }
+                Refusal::NoPermission(_) => Refusal::NoPermission(Some(permissions.into())),
                 other => other,
             }))
         }

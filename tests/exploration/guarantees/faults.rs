@@ -243,8 +243,7 @@ impl Caller<'_> {
         sleep(RECOVERED.saturating_sub(self.process.elapsed())).await;
         let result = self.call(ms(10), None, Duration::MAX).await.expect("not cancelled");
         match result {
-            Err(RunError::Acquire(AcquireError::RunUnknown { without_quorum: Duration::ZERO, .. }))
-                if self.ledger.has_evicted() => {}
+            Err(RunError::Acquire(AcquireError::RunUnknown { .. })) if self.ledger.has_evicted() => {}
             result => _ = result.expect("Failed nodes: the lock works after the faults"),
         }
         self.call(ms(10), Some(self.up_to(20)), self.up_to(20) - ms(1)).await;

@@ -28,6 +28,8 @@ fn values() {
     check::<Held>();
     check::<InspectError>();
     check::<Inspection>();
+    check::<JobHealth>();
+    check::<JobHistory>();
     check::<JobStatus>();
     check::<Leader>();
     check::<LeaderChange>();
@@ -42,6 +44,9 @@ fn values() {
     check::<Once<()>>();
     check::<Success<()>>();
     check::<Period>();
+    check::<PeriodState>();
+    check::<PeriodStatus>();
+    check::<RunDoubt>();
     check::<Tried<()>>();
     check::<ProclaimError>();
     check::<RedlockBuilder>();
@@ -191,6 +196,7 @@ fn futures_that_are_sync() {
     check(any::<OnceJob>().run(|_| ready(())));
     check(any::<OnceJob>().run_on_schedule(|_, _| ready(())));
     check(any::<OnceJob>().inspect());
+    check(any::<OnceJob>().history());
     check(any::<OnceJob>().forget());
     check(any::<&testing::Faults>().finished());
 }

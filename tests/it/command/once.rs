@@ -19,10 +19,20 @@ use super::{TTL, all_succeed, bash, on_thread, redlock, run};
 #[tokio::test]
 async fn daily_job_runs_once_for_each_local_date() {
     let cluster = Cluster::start(1).await;
-    // These two time zones never have the same date.
+    // These two time zones never have the same date. To a late start, the second looks like an edit of the schedule.
     for (zone, output) in [("AAA-12", "ran\n"), ("AAA-12", ""), ("AAA+12", "ran\n")] {
         let mut command = redlock(&cluster);
-        command.env("TZ", zone).args(["once", "job", "--every", "1d", "--", "echo", "ran"]);
+        command.env("TZ", zone).args([
+            "once",
+            "job",
+            "--every",
+            "1d",
+            "--if-unknown",
+            "run",
+            "--",
+            "echo",
+            "ran",
+        ]);
         let ended = on_thread(move || command.output()).await;
         assert_eq!(String::from_utf8_lossy(&ended.expect("started").stdout), output, "{zone}");
     }

@@ -63,7 +63,7 @@ async fn assert_unknown(job: &OnceJob) -> SystemTime {
     let RunError::Acquire(AcquireError::RunUnknown { unknown_until: Some(until), .. }) = error else {
         panic!("{error}");
     };
-    let remedies = ["bootstrap", "run again", "volatile-*", "connected"];
+    let remedies = ["bootstrap", "run again", "volatile-*", "--if-unknown run"];
     assert!(remedies.iter().all(|part| error.to_string().contains(part)), "{error}");
     until
 }

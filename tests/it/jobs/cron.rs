@@ -54,7 +54,7 @@ async fn schedule_starts_on_time_with_the_date_of_its_zone_with_tzdata() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn record_lives_twice_as_long_as_its_own_period() {
+async fn record_lives_for_ten_periods_of_different_lengths() {
     let nodes = memory_nodes(1);
     let job = job(&nodes, "0,1 0 * * * UTC");
     sleep(6 * MINUTE).await;
@@ -62,9 +62,9 @@ async fn record_lives_twice_as_long_as_its_own_period() {
         assert!(runs(&job).await);
         sleep(MINUTE).await;
     }
-    for (pause, records) in [(7 * MINUTE, 2), (2 * MINUTE, 1), (47 * HOUR, 1), (HOUR, 0)] {
+    for (pause, records) in [(120 * HOUR - 2 * MINUTE, 2), (MINUTE + secs(1), 1), (MINUTE, 0)] {
         sleep(pause).await;
-        assert_eq!(nodes.keys(0).len(), records, "{pause:?}");
+        assert_eq!(nodes.keys(0).iter().filter(|key| key.ends_with('Z')).count(), records, "{pause:?}");
     }
 }
 

@@ -175,11 +175,11 @@ async fn run_that_its_limit_stops_is_taken_over_only_with_wait() {
     }
 }
 
-/// The look lasts for longer than a record of this period lives, but reads the record all the time.
+/// The look lasts for many periods, and for longer than the timeout of the client.
 #[tokio::test(start_paused = true)]
 async fn long_look_is_no_outage() {
     let nodes = memory_nodes(1);
-    nodes.hold("once:report", 11 * MINUTE);
+    nodes.hold("once:report", 9 * MINUTE);
     let outcome = nodes.redlock().once("report").every(MINUTE).no_overlap().run(async |_| ()).await;
     assert_eq!(outcome.expect("a quorum"), Once::Ran(()));
 }

@@ -69,7 +69,7 @@ async fn record_forgotten_during_the_run_stays_deleted() {
         sleep(MINUTE).await;
     });
     assert_eq!(ran.await.expect("a quorum"), Once::Ran(()));
-    nodes.assert_nothing_left();
+    (0..3).for_each(|node| assert_eq!(nodes.keys(node), ["redlock#done:reindex:"], "only the schedule"));
 }
 
 /// Only the holder of the lock knows that no other call writes a new record meanwhile.

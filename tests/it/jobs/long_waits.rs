@@ -1,4 +1,4 @@
-//! Runs and waits that outlast their period, or the record of their slot, which lives for ten minutes here.
+//! Runs and waits that outlast their period, or the record of their slot, which lives for eleven minutes here.
 
 use std::future::pending;
 use std::pin::pin;
@@ -14,11 +14,16 @@ use crate::common::{HOUR, MINUTE, ms, secs};
 const DONE: Once<()> = Once::Skipped(Skipped::Done);
 
 fn payout(redlock: &Redlock) -> OnceJob {
-    redlock.once("payout").every(5 * MINUTE).wait()
+    redlock.once("payout").every(MINUTE).wait()
 }
 
 fn is_unknown(result: &Result<Once<()>, RunError>) -> bool {
     matches!(result, Err(RunError::Acquire(AcquireError::RunUnknown { .. })))
+}
+
+/// The waiters outwait an outage, which would otherwise end their calls at the third scheduled time.
+fn patient_payout(redlock: &Redlock) -> OnceJob {
+    payout(redlock).acquire_timeout(HOUR)
 }
 
 /// Guarantee: One run of a job
@@ -26,39 +31,41 @@ fn is_unknown(result: &Result<Once<()>, RunError>) -> bool {
 async fn waiters_behind_a_long_run_skip_the_slot() {
     let nodes = MemoryNodes::like_production(3, 1);
     let (one, other) = (nodes.redlock(), nodes.redlock());
-    let calls = [&one, &one, &other, &other].map(async |redlock| {
-        payout(redlock).at_most_once().run(|_| sleep(11 * MINUTE)).await.expect("a quorum")
-    });
+    let calls = [&one, &one, &other, &other]
+        .map(async |redlock| payout(redlock).run(|_| sleep(12 * MINUTE)).await.expect("a quorum"));
     assert_eq!(join_all(calls).await, [Once::Ran(()), DONE, DONE, DONE]);
 }
 
+/// The slot of a call at the start of the simulated clock begins 22 s later.
 #[tokio::test(start_paused = true)]
-async fn long_run_without_waiters_extends_only_the_record_of_a_period() {
+async fn record_lives_for_its_span_and_a_minute_and_no_skip_extends_it() {
     let nodes = memory_nodes(1);
-    let redlock = nodes.redlock();
-    for (job, records) in [(redlock.once("a").slot("1", 10 * MINUTE), 0), (payout(&redlock), 1)] {
-        let ran = job.at_most_once().run(|_| sleep(11 * MINUTE)).await;
-        assert_eq!(ran.expect("a quorum"), Once::Ran(()));
-        assert_eq!(nodes.keys(0).len(), records);
-    }
+    let (job, _) = payout(&nodes.redlock()).pin_period().expect("periodic");
+    assert_eq!(job.clone().run(async |_| ()).await.expect("a quorum"), Once::Ran(()));
+    sleep(11 * MINUTE - secs(1)).await;
+    assert_eq!(job.clone().run(async |_| ()).await.expect("a quorum"), DONE);
+    sleep(secs(2)).await;
+    assert!(is_unknown(&job.run(async |_| ()).await));
 }
 
 /// Guarantee: One run of a job
 #[tokio::test(start_paused = true)]
-async fn waiter_behind_a_dead_run_with_a_long_ttl_skips_the_slot() {
+async fn waiter_behind_a_dead_run_that_outlasts_its_record_fails() {
     let nodes = memory_nodes(1);
     let client = || nodes.builder().max_ttl(HOUR).ttl(15 * MINUTE).connect_lazy().expect("valid");
     let (dying, waiter) = (client(), client());
     tokio::spawn(payout(&dying).at_most_once().run(|_| pending::<()>()));
     sleep(secs(1)).await;
     nodes.partition(&dying, [0], Partition::CommandsLost);
-    assert_eq!(payout(&waiter).run(async |_| ()).await.expect("a quorum"), DONE);
+    let waited = payout(&waiter).at_most_once().run(async |_| ()).await;
+    assert!(is_unknown(&waited) && !format!("{waited:?}").contains("if-unknown"), "{waited:?}");
 }
 
-/// A local waiter asks no node for the lock. A remote one is partitioned for less than half the life of a record.
+/// A local waiter asks no node for the lock. A remote one is partitioned for a part of its wait. The tenth scheduled
+/// time after their own is 621.6 s after the calls.
 #[tokio::test(start_paused = true)]
-async fn waiter_takes_over_a_long_run_that_fails() {
-    for is_local in [false, true] {
+async fn waiter_takes_over_a_failed_run_only_before_the_tenth_time() {
+    for (is_local, run_time) in [(false, 620), (true, 620), (false, 623), (true, 623)] {
         let nodes = memory_nodes(3);
         let first = nodes.redlock();
         let waiter = if is_local { first.clone() } else { nodes.redlock() };
@@ -66,14 +73,17 @@ async fn waiter_takes_over_a_long_run_that_fails() {
             if !is_local {
                 nodes.partition(&waiter, 0..3, Partition::CommandsLost);
             }
-            sleep(4 * MINUTE).await;
+            sleep(8 * MINUTE).await;
             nodes.heal();
-            sleep(7 * MINUTE).await;
+            sleep(secs(run_time) - 8 * MINUTE).await;
             Err::<(), ()>(())
         });
-        let (failed, waited) = tokio::join!(fails, payout(&waiter).run(async |_| ()));
+        let (failed, waited) = tokio::join!(fails, patient_payout(&waiter).run(async |_| ()));
         assert_eq!(failed.expect("a quorum"), Once::Ran(Err(())));
-        assert_eq!(waited.expect("a quorum"), Once::Ran(()));
+        assert!(
+            if run_time < 622 { matches!(waited, Ok(Once::Ran(()))) } else { is_unknown(&waited) },
+            "{waited:?}"
+        );
     }
 }
 
@@ -81,14 +91,14 @@ async fn waiter_takes_over_a_long_run_that_fails() {
 /// Guarantee: One run of a job
 #[tokio::test(start_paused = true)]
 async fn partitioned_waiter_fails_only_if_the_record_is_gone() {
-    for (minutes, is_gone) in [(8, false), (11, true)] {
+    for (minutes, is_gone) in [(9, false), (11, true)] {
         let nodes = memory_nodes(3);
         let (first, waiter) = (nodes.redlock(), nodes.redlock());
         let status = payout(&first).inspect().await.expect("a quorum");
         nodes.partition(&waiter, 0..2, Partition::CommandsLost);
         nodes.partition(&waiter, [2], Partition::AnswersLost);
         assert_eq!(payout(&first).run(async |_| ()).await.expect("a quorum"), Once::Ran(()));
-        let (waited, ()) = tokio::join!(payout(&waiter).run(async |_| ()), async {
+        let (waited, ()) = tokio::join!(patient_payout(&waiter).run(async |_| ()), async {
             sleep(minutes * MINUTE).await;
             nodes.hold(status.lock_name(), MINUTE);
             nodes.heal();
@@ -105,10 +115,10 @@ async fn waiter_that_sleeps_until_the_record_is_gone_fails() {
     sleep(secs(1)).await;
     let mut waiter = pin!(payout(&nodes.redlock()).run(async |_| ()));
     assert!(timeout(secs(1), &mut waiter).await.is_err());
-    sleep(12 * MINUTE).await;
+    sleep(13 * MINUTE).await;
     let waited = waiter.await;
     assert!(is_unknown(&waited), "{waited:?}");
-    assert!(format!("{waited:?}").contains("could not reach the servers for 721s"), "{waited:?}");
+    assert!(format!("{waited:?}").contains("scheduled for 2116-02-20 23:54:00 UTC"), "{waited:?}");
 }
 
 /// The simulated clock starts 22 s before a full minute, so the third time after that slot's is 202 s away.
@@ -189,11 +199,11 @@ async fn waiter_outwaits_a_run_of_its_own_slot_and_a_short_outage_and_takes_over
     tokio::spawn(job(&dying).run(|_| pending::<()>()));
     sleep(ms(100)).await;
     let faults = async {
-        sleep(10 * MINUTE).await;
+        sleep(4 * MINUTE).await;
         nodes.partition(&waiter, 0..3, Partition::CommandsLost);
         sleep(secs(15)).await;
         nodes.heal();
-        sleep(10 * MINUTE).await;
+        sleep(5 * MINUTE).await;
         nodes.partition(&dying, 0..3, Partition::CommandsLost);
     };
     let (waited, ()) = tokio::join!(job(&waiter).run(async |_| ()), faults);
@@ -206,18 +216,18 @@ async fn waiter_outwaits_a_run_of_its_own_slot_and_a_short_outage_and_takes_over
 async fn waiter_takes_over_a_late_failure_after_the_run_of_a_later_slot() {
     let nodes = memory_nodes(3);
     tokio::spawn(import(&nodes, "a").run(async |_| {
-        sleep(10 * MINUTE).await;
+        sleep(6 * MINUTE).await;
         Err::<(), ()>(())
     }));
     sleep(ms(100)).await;
     let later = async {
-        sleep(9 * MINUTE).await;
+        sleep(5 * MINUTE).await;
         import(&nodes, "c").run(|_| sleep(2 * MINUTE)).await
     };
     let begin = Instant::now();
     let waiter = nodes.redlock();
     let outage = async {
-        sleep(11 * MINUTE).await;
+        sleep(7 * MINUTE).await;
         nodes.partition(&waiter, 0..3, Partition::CommandsLost);
         sleep(secs(15)).await;
         nodes.heal();
@@ -232,7 +242,7 @@ async fn waiter_takes_over_a_late_failure_after_the_run_of_a_later_slot() {
         later,
         outage
     );
-    assert!(matches!((&waited, later), (Ok(Once::Ran(Ok(719..725))), Ok(Once::Ran(())))), "{waited:?}");
+    assert!(matches!((&waited, later), (Ok(Once::Ran(Ok(479..485))), Ok(Once::Ran(())))), "{waited:?}");
 }
 
 /// It has seen neither an outage nor another run.

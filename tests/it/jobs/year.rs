@@ -72,6 +72,7 @@ impl Service {
 }
 
 /// Each day, a replica crashes, or all are down for two hours in a deployment. A fifth of the runs crash, too.
+/// On every second day, all nodes restart at noon from their snapshots of midnight, and a replica is then replaced.
 /// Guarantee: One run of a job
 #[tokio::test(start_paused = true)]
 async fn heavy_crashes_and_deployments_leave_one_run_for_each_time_with_tzdata() {
@@ -80,7 +81,7 @@ async fn heavy_crashes_and_deployments_leave_one_run_for_each_time_with_tzdata()
     let mut service = Service { nodes, replicas: Default::default(), runs: Arc::default() };
     (0..3).for_each(|replica| service.restart(replica));
     let (mut crashed_runs, mut outages_at_night) = (0, 0);
-    for _ in 0..days {
+    for day in 0..days {
         let (fault_at, is_deployment) = (random.random_range(0..STEPS_PER_DAY / 3), random.random());
         outages_at_night += u32::from(is_deployment && fault_at < 9);
         for step in 0..STEPS_PER_DAY {
@@ -94,6 +95,12 @@ async fn heavy_crashes_and_deployments_leave_one_run_for_each_time_with_tzdata()
                 false if step == fault_at => service.restart(random.random_range(0..3)),
                 true if step == fault_at => (0..3).for_each(|replica| service.crash(replica)),
                 true if step == fault_at + 12 => (0..3).for_each(|replica| service.restart(replica)),
+                _ => {}
+            }
+            match step {
+                0 => (0..3).for_each(|node| service.nodes.snapshot(node)),
+                72 if day % 2 == 0 => (0..3).for_each(|node| service.nodes.restart_from_snapshot(node)),
+                73 if day % 2 == 0 => service.restart(0),
                 _ => {}
             }
         }

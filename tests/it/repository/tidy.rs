@@ -10,7 +10,7 @@ const LAYERS: [(&str, &[&str], &[&str]); 6] = [
     ("system", &["system"], &["system", "protocol"]),
     ("configuration", &["config"], &["config", "protocol", "system"]),
     ("node", &["node"], &["node", "config", "error", "protocol", "monitoring", "system"]),
-    ("errors", &["error.rs"], &["protocol"]),
+    ("errors", &["error.rs", "error"], &["protocol"]),
     ("client", &["client"], &["client", "error", "node", "protocol", "monitoring", "system"]),
 ];
 

@@ -13,6 +13,7 @@
 //! | 8 | the ledger, `#held` |
 //! | 9 | the record of a schedule |
 //! | 10 | the last polls of waiters, `#polls` |
+//! | 11 | a zone in the record of a schedule with `every` |
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -257,4 +258,21 @@ async fn stored_schedule_vouches_for_its_period() {
     let (sender, mut periods) = tokio::sync::mpsc::unbounded_channel();
     tokio::spawn(job.run_on_schedule(move |_, period| std::future::ready(sender.send(period.number()))));
     assert_eq!(promptly(periods.recv()).await, Some(0));
+}
+
+/// Format 11. The zone is a name, a POSIX rule or an offset. The present period has the number 0.
+#[cfg(feature = "cron")]
+#[tokio::test]
+async fn stored_schedule_with_a_zone_has_a_history_with_tzdata() {
+    let server = Server::start().await;
+    let redlock = connected(over([server.address()])).await;
+    server.set("redlock#done:job:0", "done").await;
+    for zone in ["Asia/Kolkata", "IST-5:30", "+05:30"] {
+        let value = format!("schedule:0:every 8640000000000000000ns {zone}");
+        server.ask::<()>(redis::cmd("SET").arg("redlock#done:job:").arg(value)).await;
+        let history = promptly(redlock.once("job").history()).await.expect("a quorum").expect("a schedule");
+        assert_eq!(history.schedule(), format!("every 100000d {zone}"));
+        assert_eq!(history.next_time(), Some(UNIX_EPOCH + secs(8_640_000_000 - 19_800)));
+        assert!(history.last_done().is_some(), "{zone}");
+    }
 }

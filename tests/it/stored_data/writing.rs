@@ -120,8 +120,8 @@ async fn each_kind_of_lock_writes_its_snapshot() {
     let leadership = promptly(election.campaign()).await.expect("no other candidate");
     promptly(leadership.proclaim("ready")).await.expect("the leader");
 
-    // With this period, the present one has the number 1.
-    let periodic = redlock.once("periodic").every(secs(since_1970().as_secs()));
+    // With this period, the present one has the number 1, until the year 2065.
+    let periodic = redlock.once("periodic").every(secs(1_500_000_000));
     for job in [redlock.once("50%:done").slot("v:1", Duration::MAX), periodic] {
         assert_eq!(promptly(job.run(async |_| ())).await.expect("free"), Once::Ran(()));
     }
@@ -208,5 +208,22 @@ async fn schedules_write_their_snapshot() {
             server.type_in::<Option<String>>(&field).await.is_some_and(|it| it.ends_with(&value))
         })
         .await;
+    }
+}
+
+/// Format 11.
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn long_period_of_the_command_writes_its_zone_with_tzdata() {
+    let server = Server::start_new(&[]).await;
+    for (job, zone, name) in
+        [("a", "Asia/Kolkata", " Asia/Kolkata"), ("b", "IST-5:30", " IST-5:30"), ("c", "Etc/UTC", "")]
+    {
+        let mut command = harness::process::command_without_settings(env!("CARGO_BIN_EXE_redlock"));
+        command.args(["once", job, "--every", "1d", "--", "true"]).env("TZ", zone);
+        command.env("REDLOCK_NODES", server.address()).env("REDLOCK_RESTART_PROTECTION", "off");
+        assert!(promptly(tokio::process::Command::from(command).status()).await.expect("started").success());
+        let value = server.value(&format!("redlock#done:{job}:")).await.expect("a record");
+        assert!(value.ends_with(&format!("000:every 86400000000000ns{name}")), "{value}");
     }
 }

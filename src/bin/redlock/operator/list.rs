@@ -10,13 +10,10 @@ use serde_json::{Value, json};
 
 use crate::exit::CommandError;
 use crate::json::{hex_if_binary, millis, print_json, state_as_json};
-use crate::messages::{print, shell_word, warn};
+use crate::messages::{print_table, shell_word, warn};
 use crate::operator::related::{Candidate, Related};
 use crate::settings::ConnectionOptions;
 use crate::voters::ask_voters;
-
-/// A longer entry does not widen the column of all other lines.
-const MAX_WIDTH: usize = 60;
 
 pub(crate) async fn list(
     redlock: &Redlock,
@@ -30,7 +27,7 @@ pub(crate) async fn list(
         let locks: Vec<_> = list.locks().iter().map(lock_as_json).collect();
         print_json(&json!({ "is_complete": list.is_complete(), "locks": locks }));
     } else {
-        print_table(list.locks());
+        print_table(["NAME", "HOLDER", "NODES", "EXPIRES IN"], list.locks().iter().map(row));
         if list.locks().is_empty() && !prefix.is_empty() {
             explain_empty(redlock, connection, prefix).await;
         }
@@ -56,7 +53,7 @@ async fn explain_empty(redlock: &Redlock, connection: &ConnectionOptions, prefix
     if literal != prefix {
         return warn(format_args!("the argument is a prefix, not a pattern: try {}", list(literal)));
     }
-    let related = Related::find(redlock, Candidate::all(prefix)).await;
+    let related = Related::of_name(redlock, prefix).await.1;
     related.iter().for_each(|related| warn(related.in_words(connection)));
     if related.is_empty() {
         // `Related` cannot guess a `--slot`, but this user may scan.
@@ -86,18 +83,6 @@ async fn running_job(redlock: &Redlock, prefix: &[u8]) -> Option<String> {
     let found = redlock.locks(prefix, 1).await.ok()?;
     let lock = std::str::from_utf8(found.locks().first()?.name()).ok()?;
     parse_slot_lock(lock).map(|(job, _)| job).or_else(|| parse_job_lock(lock))
-}
-
-fn print_table(locks: &[ListedLock]) {
-    let heading = ["NAME", "HOLDER", "NODES", "EXPIRES IN"].map(str::to_owned);
-    let rows: Vec<_> = [heading].into_iter().chain(locks.iter().map(row)).collect();
-    let [names, holders, counts] = [0, 1, 2].map(|column| {
-        let widths = rows.iter().map(|row| row[column].chars().count());
-        widths.filter(|width| *width <= MAX_WIDTH).max().unwrap_or_default()
-    });
-    for [name, holder, nodes, expiry] in &rows {
-        print(format_args!("{name:names$}  {holder:holders$}  {nodes:counts$}  {expiry}"));
-    }
 }
 
 fn row(lock: &ListedLock) -> [String; 4] {

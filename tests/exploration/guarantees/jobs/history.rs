@@ -7,7 +7,7 @@ use std::time::Duration;
 use redlock_quorum::testing::{MemoryNodes, Process};
 use redlock_quorum::{AcquireError, Once, RunError, Skipped};
 
-use super::PERIOD;
+use super::{PERIOD, SPAN};
 use crate::secs;
 
 /// Keys have expired, and restarted nodes can vote.
@@ -159,10 +159,8 @@ impl History {
                 ("lost", has_fault && (has_started || self.settings.at_most_once && self.had_record(call)))
             }
             Err(RunError::Acquire(AcquireError::RunUnknown { .. })) => {
-                // The call notices the begin and the end of a fault only at its next read.
-                let blind =
-                    self.faults_in(call.span).map(|fault| fault.span.end - fault.span.begin + 3 * RECOVERY);
-                ("unknown", !has_started && blind.sum::<Duration>() >= PERIOD)
+                // A call begins within a period after its scheduled time.
+                ("unknown", !has_started && call.span.end - call.span.begin >= SPAN - PERIOD)
             }
             Err(RunError::Acquire(AcquireError::Held(_))) => ("held", !has_started && self.has_rival(call)),
             Err(_) => ("error", !has_started && has_fault),

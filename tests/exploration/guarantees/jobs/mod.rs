@@ -21,8 +21,10 @@ mod history;
 
 const PROCESSES: [&str; 3] = ["a", "b", "c"];
 
-/// Its record lives for two periods.
-const PERIOD: Duration = secs(300);
+const PERIOD: Duration = secs(60);
+
+/// For how long from the start of a period its missing record counts.
+const SPAN: Duration = secs(600);
 
 /// Less than the life of a record, but often more than a ttl.
 const SHORT: Duration = secs(30);
@@ -69,7 +71,7 @@ fn heavy_results_of_frequent_calls_beside_forget_are_true() {
 #[test]
 fn heavy_results_of_runs_and_hangs_that_outlast_the_record_are_true() {
     fn faults(driver: &mut Driver<'_>) {
-        let min = if driver.random.random_ratio(2, 3) { 2 * PERIOD + SHORT } else { Duration::ZERO };
+        let min = if driver.random.random_ratio(2, 3) { SPAN + 2 * PERIOD + SHORT } else { Duration::ZERO };
         driver.fault(SHORT, min..min + SHORT);
     }
     let mut seen = BTreeSet::new();
@@ -78,7 +80,7 @@ fn heavy_results_of_runs_and_hangs_that_outlast_the_record_are_true() {
             // Only the shared lock connects two periods.
             let periods = (0..=u32::from(caller.settings.no_overlap)).map(async |period| {
                 sleep(PERIOD * period + caller.up_to(secs(2))).await;
-                let work = caller.up_to(SHORT) + if caller.one_in(3) { 2 * PERIOD } else { Duration::ZERO };
+                let work = caller.up_to(SHORT) + if caller.one_in(3) { SPAN } else { Duration::ZERO };
                 caller.call(caller.job().every(PERIOD), !caller.one_in(5), work).await;
             });
             join_all(periods).await;
@@ -117,7 +119,7 @@ fn play(
     });
     let mut driver = Driver { simulation, history: &history, random, now: Duration::ZERO };
     faults(&mut driver);
-    driver.simulation.run_to_end(20 * PERIOD);
+    driver.simulation.run_to_end(10 * SPAN);
     history.borrow().check()
 }
 
