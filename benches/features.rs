@@ -118,6 +118,8 @@ fn async_rows<'a>(runtime: &'a Runtime, address: &str) -> Rows<'a> {
         "election": |it, name| it.election(name).run(async |_| ()).await.expect("elected"),
         "skipped job": |it, name| _ = it.once(name).slot("done", REMEMBER).run(work).await.expect("free"),
         "job": |it, name| assert_eq!(it.once(name).slot(new_slot(), REMEMBER).run(work).await.expect("free"), Once::Ran(())),
+        "skipped periodic job": |it, name| _ = it.once(name).every(REMEMBER).run(work).await.expect("free"),
+        "periodic job": |it, _| assert_eq!(it.once(new_slot()).every(REMEMBER).run(work).await.expect("free"), Once::Ran(())),
     }
 }
 

@@ -54,7 +54,7 @@ impl fmt::Display for RunDoubt {
             DoubtCause::Evicted(_) => write!(f, ": {DOUBT_REMEDIES}")?,
             DoubtCause::Expired { .. } => f.write_str(". Check whether another machine has run it")?,
             DoubtCause::OtherSchedule { .. } => {
-                f.write_str(". A start at the next scheduled time runs as usual")?
+                f.write_str(". A start at the next scheduled time runs as usual")?;
             }
         }
         if !self.is_at_most_once {
@@ -64,10 +64,12 @@ impl fmt::Display for RunDoubt {
     }
 }
 
+/// `{:#}` leaves out the end of a doubt.
 impl fmt::Display for DoubtCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const EVICTED: &str = "the servers may have evicted their ledger, so a missing record proves nothing";
         match self {
+            DoubtCause::Evicted(_) if f.alternate() => f.write_str(EVICTED),
             DoubtCause::Evicted(EndOfDoubt::At(until)) => {
                 write!(f, "{EVICTED} until {}", in_utc(until.as_secs() + u64::from(until.subsec_nanos() > 0)))
             }

@@ -40,12 +40,20 @@ impl OnceJob {
     {
         let slot = self.present_slot().map_err(AcquireError::from)?;
         let last_check = slot.period().and_then(|period| self.check_of_late_start(period));
+        let is_late = last_check.is_some();
         let call = Arc::new(Job { last_check, ..self.begin(&slot).map_err(AcquireError::from)? });
         let turn = call.wait_for_turn().await;
+        // The lock may belong to a run on the former schedule, or to a late call that is about to find that run. The
+        // next late call must find it, too.
+        let keeps_other = is_late && !matches!(turn, Ok(Turn::Run(..) | Turn::Done(_)));
         // In a task, so that a job that blocks its thread or ends the process is listed, too.
         let stored = slot.period().filter(|_| stores_schedule(&turn)).map(|period| {
             let registration = Registration::new(self, &period.timetable);
-            self.request.client.context.runtime.spawn(async move { registration.renew_for_call().await })
+            self.request
+                .client
+                .context
+                .runtime
+                .spawn(async move { registration.renew_for_call(keeps_other).await })
         });
         let outcome = self.take_turn(owner, &slot, call.clone(), turn, job).await;
         if let Some(stored) = stored {
@@ -194,8 +202,7 @@ impl OnceJob {
     }
 }
 
-/// Returns whether the nodes have answered a call. One that has found a run on another schedule leaves the record of
-/// that schedule, so that the scheduler's next try finds the run, too.
+/// Returns whether the nodes have answered a call, unless its error names another schedule already.
 fn stores_schedule(turn: &Result<Turn, AcquireError>) -> bool {
     match turn {
         Ok(_) | Err(AcquireError::Held(_)) => true,

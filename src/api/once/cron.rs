@@ -11,7 +11,7 @@ use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
-use super::local::timestamp;
+use super::local::{have_same_clocks, timestamp};
 use crate::error::SettingsError;
 use crate::protocol::text::printable;
 
@@ -78,6 +78,11 @@ impl Calendar {
     /// Returns what the clocks of the zone show at `time`, in seconds since they showed 1970.
     pub(super) fn local_seconds(&self, time: Duration) -> u64 {
         time.as_secs().saturating_add_signed(self.in_zone(time).offset().seconds().into())
+    }
+
+    /// Returns whether both have the same times in the years around `now`.
+    pub(super) fn agrees_with(&self, other: &Calendar, now: Duration) -> bool {
+        self.cron == other.cron && have_same_clocks(&self.zone, &other.zone, now)
     }
 
     fn in_zone(&self, time: Duration) -> ZonedDateTime {

@@ -53,8 +53,8 @@ pub enum PeriodState {
 pub enum JobHealth {
     /// The period that is due, or a later one, is done. Or the schedule is so new that no period is due yet.
     Ok,
-    /// Neither the period that is due nor a later one is done.
-    Overdue,
+    /// Neither this period, which is due, nor a later one is done.
+    Overdue(Period),
     /// The nodes or this program cannot tell, for the reason in the string.
     Unknown(String),
 }
@@ -164,7 +164,7 @@ impl JobHistory {
             return JobHealth::Unknown(doubt.to_string());
         }
         match due.was_scheduled {
-            Some(true) => JobHealth::Overdue,
+            Some(true) => JobHealth::Overdue(due.period),
             Some(false) => JobHealth::Ok,
             None => JobHealth::Unknown("too few nodes answer to tell whether the schedule is new".to_owned()),
         }

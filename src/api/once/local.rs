@@ -5,8 +5,8 @@ use std::fmt;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use jiff::fmt::temporal::{DateTimeParser, DateTimePrinter};
-use jiff::tz::{Offset, TimeZone};
+use jiff::fmt::temporal::DateTimeParser;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
 #[derive(Clone)]
 pub(crate) struct LocalZone {
@@ -23,8 +23,8 @@ impl LocalZone {
     #[cfg(feature = "cli")]
     pub(crate) fn new(zone: TimeZone, now: Duration) -> Option<Self> {
         let [winter, summer] = offsets(&zone, now);
-        let name = |zone| DateTimePrinter::new().time_zone_to_string(zone).ok();
-        let name = name(&zone).unwrap_or_else(|| format!("{winter}"));
+        let name = jiff::fmt::temporal::DateTimePrinter::new().time_zone_to_string(&zone);
+        let name = name.unwrap_or_else(|_| winter.to_string());
         (!winter.is_zero() || !summer.is_zero()).then_some(LocalZone { zone, name })
     }
 
@@ -38,16 +38,23 @@ impl LocalZone {
         Duration::from_secs(time.as_secs().saturating_add_signed(offset.into()))
     }
 
-    /// Returns when the clocks show this local time. If they skip or repeat it, the earlier time is the safe one: a
-    /// later start would let a missing record count in a ledger that began after the job has run.
+    /// Returns when the clocks first show this local time, or skip it. A later start would let a missing record count
+    /// in a ledger that began after the job has run.
     pub(super) fn earliest_at(&self, local: Duration) -> Duration {
-        let time = self.zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(timestamp(local))).earlier();
-        time.map_or(local, |time| Duration::from_secs(time.as_second().try_into().unwrap_or(0)))
+        let time = self.zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(timestamp(local)));
+        let Ok(mut earliest) = time.earlier() else { return local };
+        if let AmbiguousOffset::Gap { .. } = time.offset() {
+            earliest = self.zone.following(earliest).next().map_or(earliest, |change| change.timestamp());
+        }
+        Duration::from_secs(earliest.as_second().try_into().unwrap_or(0))
     }
 
-    /// Returns the offset from UTC in winter, in seconds.
-    pub(super) fn standard_offset(&self, now: Duration) -> i32 {
-        offsets(&self.zone, now)[0].seconds()
+    /// Returns whether both can be the same zone. A name that is an offset says nothing about the summer.
+    pub(super) fn agrees_with(&self, other: &LocalZone, now: Duration) -> bool {
+        if [self, other].iter().any(|zone| zone.name.starts_with(['+', '-'])) {
+            return offsets(&self.zone, now)[0] == offsets(&other.zone, now)[0];
+        }
+        have_same_clocks(&self.zone, &other.zone, now)
     }
 }
 
@@ -65,6 +72,13 @@ fn offsets(zone: &TimeZone, now: Duration) -> [Offset; 2] {
         [0, HALF_YEAR].map(|later| zone.to_offset(timestamp(Duration::from_secs(new_year + later))));
     offsets.sort();
     offsets
+}
+
+/// Compares the offsets on each day from a year before `now` to a year after it.
+pub(super) fn have_same_clocks(one: &TimeZone, other: &TimeZone, now: Duration) -> bool {
+    const DAY: Duration = Duration::from_hours(24);
+    let mut times = (0..=2 * 366).map(|days| timestamp((now + DAY * days).saturating_sub(DAY * 366)));
+    times.all(|time| one.to_offset(time) == other.to_offset(time))
 }
 
 /// Rounds down to whole seconds.

@@ -28,6 +28,8 @@ fn local_period_begins_with_the_offset_of_its_own_start() {
         ("2027-10-31T01:30:00Z", 2, "2027-10-31T00:00:00Z"),
         // The slot is that of 02:00:15, although the clocks skip to 03:00.
         ("2027-03-28T00:59:45Z", 3, "2027-03-27T23:00:00Z"),
+        // The clocks skip 02:00, at which this period would begin.
+        ("2027-03-28T01:30:00Z", 2, "2027-03-28T01:00:00Z"),
     ] {
         let period = every(hours, rule(BERLIN)).slot_at(time(now));
         assert_eq!(period.start, time(start), "{now}");
@@ -36,7 +38,7 @@ fn local_period_begins_with_the_offset_of_its_own_start() {
 }
 
 #[test]
-fn zones_with_the_same_offset_in_winter_are_one_schedule_with_tzdata() {
+fn zones_with_the_same_clocks_are_one_schedule_with_tzdata() {
     let file = std::fs::read("/usr/share/zoneinfo/Europe/Berlin").expect("tzdata");
     let named = |name| TimeZone::get(name).expect("tzdata");
     let (own, now) = (every(24, named("Europe/Berlin")), time("2027-07-08T12:00:00Z"));
@@ -45,6 +47,8 @@ fn zones_with_the_same_offset_in_winter_are_one_schedule_with_tzdata() {
         (every(24, rule(BERLIN)), true),
         (every(24, TimeZone::tzif("Europe/Berlin", &file).expect("a zone")), true),
         (every(24, named("Europe/London")), false),
+        (every(24, named("Africa/Lagos")), false),
+        (Timetable::named("every 86400000000000ns +01").expect("an offset"), true),
         (every(12, named("Europe/Berlin")), false),
         (Timetable::Every(Duration::from_hours(24)), false),
     ] {

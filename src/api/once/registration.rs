@@ -51,17 +51,43 @@ impl Registration {
     }
 
     /// For a call of `run`, which cannot tell what the nodes have lost in the present period. The call may have
-    /// waited, so this is not about the call's own period.
-    pub(super) async fn renew_for_call(&self) {
-        _ = self.renew(|| self.timetable.slot_at(self.job.now()), || true).await;
+    /// waited, so this is not about the call's own period. With `keeps_other`, the record of another schedule stays.
+    pub(super) async fn renew_for_call(&self, keeps_other: bool) {
+        let (read, record, other) = self.read().await;
+        self.warn_of(other.as_deref());
+        if other.is_none() || !keeps_other {
+            _ = self.write(&read, &record, || self.timetable.slot_at(self.job.now()), || true).await;
+        }
     }
 
-    /// A record that begins anew covers the `present` period, unless that `is_uncertain`. Both are asked again just
-    /// before the write.
+    /// A record that begins anew covers `period`, unless that `is_uncertain` at the time of the write.
     ///
     /// Fails unless a majority has the record afterwards: with an error if the nodes refuse it for good.
     pub(super) async fn renew(
         &self,
+        period: &Occurrence,
+        is_uncertain: impl Fn() -> bool,
+    ) -> Result<(), Option<AcquireError>> {
+        let (read, record, other) = self.read().await;
+        self.warn_of(other.as_deref());
+        self.write(&read, &record, || period.clone(), is_uncertain).await
+    }
+
+    fn warn_of(&self, other_schedule: Option<&str>) {
+        let Some(other) = other_schedule else { return };
+        self.job.warnings().warn(format_args!(
+            "had the schedule {}, and now has {}. After an edit, ignore this. If both are in use, they can skip or \
+             repeat each other's runs, and hide that one is overdue: give each its own name",
+            printable(&Timetable::in_words(other)),
+            printable(&self.timetable.to_string()),
+        ));
+    }
+
+    /// Asks for the `present` period again just before the write, because a removal can take seconds.
+    async fn write(
+        &self,
+        read: &Round,
+        record: &ScheduleRecord,
         present: impl Fn() -> Occurrence,
         is_uncertain: impl Fn() -> bool,
     ) -> Result<(), Option<AcquireError>> {
@@ -71,27 +97,18 @@ impl Registration {
             let since = if is_uncertain() { period.end } else { period.start };
             ScheduleRenewal { since, period_end: period.end, period_length: period.length() }
         };
-        let (read, record, other) = self.read().await;
-        if let Some(other) = other {
-            self.job.warnings().warn(format_args!(
-                "had the schedule {}, and now has {}. After an edit, ignore this. If both are in use, they can skip or \
-                 repeat each other's runs: give each its own name",
-                printable(&Timetable::in_words(&other)),
-                printable(&self.timetable.to_string()),
-            ));
-        }
         // A node that hangs must not delay each of the three rounds.
         let is_answered = |round: &Round| {
             (0..config.quorum.nodes()).all(|node| round.answer(node).is_some() || read.is_late(node))
         };
         let first = renewal();
-        let removal = |node| record.removal(&first, &read, node);
+        let removal = |node| record.removal(&first, read, node);
         if (0..config.quorum.nodes()).any(|node| removal(node).is_some()) {
             self.ask(|node| removal(node).unwrap_or_else(|| ScheduleRecord::read(&self.key)), is_answered)
                 .await;
         }
         let renewal = renewal();
-        let written = self.ask(|node| record.write(&renewal, &read, node), is_answered).await;
+        let written = self.ask(|node| record.write(&renewal, read, node), is_answered).await;
         if written.count_all(has_record) >= config.quorum.majority() {
             return Ok(());
         }

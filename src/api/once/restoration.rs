@@ -19,7 +19,7 @@ use crate::protocol::round::Round;
 use crate::protocol::text::{in_utc, printable};
 use crate::protocol::time::Instant;
 use crate::protocol::voter::readiness::{Use, Voters};
-use crate::protocol::wire::{Answer, NodeIndex, Value};
+use crate::protocol::wire::{Answer, Command, NodeIndex, Usage, Value};
 
 /// Notices when nodes begin to wait for their vote.
 pub(super) struct NewWaits<'a> {
@@ -68,12 +68,14 @@ pub(super) async fn restore(
 ) -> BTreeSet<NodeIndex> {
     let (client, slot) = (&job.request.client, Slot::Period(period.clone()));
     let record = job.record(&slot, &job.full_name(&slot));
-    let command =
-        |node| if nodes.contains(&node) { record.restore(value.clone()) } else { record.read(false) };
-    let round = client.context.ask_until(client.config(), command, Round::is_complete).await;
+    // The answer to a write does not show whether the record was missing, because a plain `SET` precedes its script.
+    let read = Command::Inspect { key: record.key.with(Usage::Untracked) };
+    let before = client.context.ask_all(client.config(), &read).await;
+    let command = |node| if nodes.contains(&node) { record.restore(value.clone()) } else { read.clone() };
+    let written = client.context.ask_until(client.config(), command, Round::is_complete).await;
     nodes.retain(|node| {
-        let answer = round.answer(*node).map(|answer| &answer.reply);
-        if answer == Some(&Answer::Restored) {
+        let is_confirmed = written.answer(*node).is_some_and(|answer| has_record(&answer.reply));
+        if is_confirmed && before.answer(*node).is_some_and(|answer| answer.reply == Answer::Seen(None)) {
             warn!(
                 job = %printable(&job.name),
                 scheduled = %in_utc(period.start.as_secs()),
@@ -81,7 +83,7 @@ pub(super) async fn restore(
                 "schedule has restored the record that its present period is done, because a node lacked it"
             );
         }
-        !answer.is_some_and(has_record)
+        !is_confirmed
     });
     nodes
 }

@@ -379,7 +379,7 @@ impl Schedule {
             while period.contains(self.now()) {
                 // If the period is done, its record was lost together with that of the schedule.
                 let is_uncertain = || self.has_begun_before_call(&period) || self.is_done(&period);
-                let pause = match self.registration.renew(|| period.clone(), is_uncertain).await {
+                let pause = match self.registration.renew(&period, is_uncertain).await {
                     Ok(()) => Duration::MAX,
                     Err(Some(refusal)) if !self.registration.was_accepted() => return refusal,
                     Err(_) => backoff.take(),
@@ -407,7 +407,7 @@ impl Schedule {
                 // A node that confirms late has missed the last renewal.
                 if !is_registered || nodes.len() < count_before {
                     // Another replica may have done the period just before the loss, so a new record must not cover it.
-                    is_registered = self.registration.renew(|| period.clone(), || true).await.is_ok();
+                    is_registered = self.registration.renew(&period, || true).await.is_ok();
                 }
                 if is_registered && nodes.is_empty() {
                     break;

@@ -137,24 +137,20 @@ impl Timetable {
         }
     }
 
-    /// Returns whether a stored name means this schedule. The machines of one `--every` can have different names
-    /// for their zone, such as `Europe/Berlin` and `Europe/Paris`, and must not replace each other's record.
-    pub(super) fn has_name(&self, name: &str, now: Duration) -> bool {
-        let grid = self.grid(now);
-        name == self.name()
-            || grid.is_some() && grid == Timetable::named(name).and_then(|other| other.grid(now))
-    }
-
-    /// Returns the length of even periods, and their offset from UTC in winter, in seconds.
+    /// Returns whether a stored name means this schedule. Machines can spell one schedule differently, as with `UTC`
+    /// and `Etc/UTC`. If they replaced each other's record, it would always be new, and the job never overdue.
     #[cfg_attr(not(feature = "cron"), allow(unused_variables))]
-    fn grid(&self, now: Duration) -> Option<(Duration, i32)> {
-        match self {
-            Timetable::Every(length) => Some((*length, 0)),
-            #[cfg(feature = "cron")]
-            Timetable::Local(length, zone) => Some((*length, zone.standard_offset(now))),
-            #[cfg(feature = "cron")]
-            Timetable::Cron(_) => None,
-        }
+    pub(super) fn has_name(&self, name: &str, now: Duration) -> bool {
+        name == self.name()
+            || Timetable::named(name).is_some_and(|other| match (self, &other) {
+                #[cfg(feature = "cron")]
+                (Timetable::Local(length, zone), Timetable::Local(other_length, other_zone)) => {
+                    length == other_length && zone.agrees_with(other_zone, now)
+                }
+                #[cfg(feature = "cron")]
+                (Timetable::Cron(calendar), Timetable::Cron(other)) => calendar.agrees_with(other, now),
+                _ => false,
+            })
     }
 }
 

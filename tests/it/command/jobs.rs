@@ -76,14 +76,10 @@ async fn job_that_has_failed_for_three_nights_fails_the_check() {
     for (arguments, code, said) in [
         ("backup", 0, ""),
         ("db:invoices --grace 3d", 0, ""),
-        (
-            "backup db:invoices",
-            1,
-            "db:invoices is overdue: its last success was 2027-01-05 04:12 UTC by web-2",
-        ),
+        ("backup db:invoices", 1, "db:invoices is overdue: its run for 2027-01-08 04:00 UTC is not done"),
         ("backup typo", 1, "typo was not found"),
         ("seed", 1, "seed was not found"),
-        ("", 125, "<NAME>"),
+        ("", 125, "needs the names"),
     ] {
         let found = machine.run(NOW, &format!("jobs --check {arguments}")).await;
         assert!(
@@ -123,6 +119,8 @@ async fn alert_of_the_manual_prints_only_if_a_job_is_overdue_or_the_server_is_do
     server.kill();
     let (code, _, said) = machine.run("01-04T05:00", &alert).await;
     assert!(code == 1 && said.contains("unknown whether"), "{said}");
+    let (code, json, _) = machine.run("01-04T05:00", "jobs backup --check --json").await;
+    assert!(code == 1 && json.contains(r#""state":"unknown""#), "{json}");
     assert_eq!(machine.run("01-04T05:00", "jobs").await.0, 125);
 }
 

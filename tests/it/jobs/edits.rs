@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use harness::memory_nodes;
 use redlock_quorum::testing::MemoryNodes;
-use redlock_quorum::{AcquireError, Once, OnceJob, RunError};
+use redlock_quorum::{AcquireError, JobHealth, Once, OnceJob, RunError, Skipped};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::common::{HOUR, MINUTE, secs};
+use crate::common::{HOUR, MINUTE, ms, secs};
 
 const OLD: &str = "0 9 * * * UTC";
 
@@ -99,4 +99,34 @@ async fn node_that_has_missed_the_edit_refuses_no_start() {
     assert_eq!(failed.expect("a start in time"), Once::Ran(Err(())));
     edited.nodes.start(2);
     assert!(edited.runs_at(11 * HOUR, edited.job("0 10 * * * UTC")).await);
+}
+
+/// The lock belongs to the old run, or to another late start that is about to fail.
+/// Guarantee: One run of a job
+#[tokio::test(start_paused = true)]
+async fn late_start_that_finds_a_lock_held_leaves_the_old_schedule() {
+    for old_run_goes_on in [false, true] {
+        let edited = Edited::after(1, if old_run_goes_on { Err(()) } else { Ok(()) }).await;
+        if old_run_goes_on {
+            tokio::spawn(edited.job(OLD).run(|_| sleep(HOUR)));
+        }
+        sleep(30 * MINUTE).await;
+        edited.nodes.delay(0, ms(10));
+        let job = edited.nodes.redlock().once("letter").cron("0 8 * * * UTC").expect("valid").no_overlap();
+        let outcomes = tokio::join!(job.clone().run(async |_| ()), job.run(async |_| ()));
+        assert!(matches!(outcomes.1, Ok(Once::Skipped(Skipped::Running))), "{outcomes:?}");
+        assert!(!edited.runs_at(12 * HOUR, edited.job("0 8 * * * UTC")).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_spelling_is_no_edit_and_hides_no_failure_with_tzdata() {
+    let edited = Edited::after(1, Ok(())).await;
+    for schedule in ["00 9 * * * Etc/UTC", OLD, "0 09 * * * GMT"] {
+        sleep(24 * HOUR).await;
+        let failed = edited.job(schedule).run(async |_| Err::<(), ()>(())).await;
+        assert_eq!(failed.expect("a start in time"), Once::Ran(Err(())));
+    }
+    let history = edited.job(OLD).history().await.expect("a quorum").expect("a schedule");
+    assert!(matches!(history.health(Duration::ZERO), JobHealth::Overdue(_)) && history.schedule() == OLD);
 }

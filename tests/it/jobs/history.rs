@@ -12,6 +12,14 @@ use crate::common::{HOUR, MINUTE, ms, secs};
 
 const GRACE: Duration = Duration::from_mins(5);
 
+/// A [`JobHealth`] without its period.
+#[derive(Debug, PartialEq)]
+enum Health {
+    Ok,
+    Overdue,
+    Unknown(String),
+}
+
 fn backup(nodes: &MemoryNodes) -> OnceJob {
     nodes.builder().holder("web-2").connect_lazy().expect("valid").once("db:backup").every(HOUR)
 }
@@ -21,7 +29,7 @@ async fn history(nodes: &MemoryNodes) -> Option<JobHistory> {
 }
 
 /// Returns the marks of `redlock jobs`, and the health.
-async fn shown(nodes: &MemoryNodes, grace: Duration) -> (String, JobHealth) {
+async fn shown(nodes: &MemoryNodes, grace: Duration) -> (String, Health) {
     let history = history(nodes).await.expect("a schedule");
     let marks = history.periods().iter().map(|period| match period.state() {
         PeriodState::Done => '+',
@@ -29,7 +37,12 @@ async fn shown(nodes: &MemoryNodes, grace: Duration) -> (String, JobHealth) {
         PeriodState::NoRecord => '-',
         PeriodState::Unknown => '?',
     });
-    (marks.collect(), history.health(grace))
+    let health = match history.health(grace) {
+        JobHealth::Ok => Health::Ok,
+        JobHealth::Overdue(_) => Health::Overdue,
+        JobHealth::Unknown(why) => Health::Unknown(why),
+    };
+    (marks.collect(), health)
 }
 
 /// Calls the job at each full hour, where it succeeds for `+`, and fails for `-`. Returns ten minutes after the last.
@@ -46,16 +59,16 @@ async fn call_hourly(nodes: &MemoryNodes, results: &str) {
 #[tokio::test(start_paused = true)]
 async fn job_is_overdue_unless_a_period_from_the_due_one_on_is_done() {
     for (results, grace, marks, health) in [
-        ("+++++++++++", GRACE, "++++++++++", JobHealth::Ok),
-        ("++---", GRACE, "?????++---", JobHealth::Overdue),
-        ("++-", GRACE, "???????++-", JobHealth::Overdue),
-        ("++-", HOUR, "???????++-", JobHealth::Ok),
-        ("+-+", HOUR, "???????+-+", JobHealth::Ok),
+        ("+++++++++++", GRACE, "++++++++++", Health::Ok),
+        ("++---", GRACE, "?????++---", Health::Overdue),
+        ("++-", GRACE, "???????++-", Health::Overdue),
+        ("++-", HOUR, "???????++-", Health::Ok),
+        ("+-+", HOUR, "???????+-+", Health::Ok),
         // The first call vouches only from the next scheduled time.
-        ("-", GRACE, "??????????", JobHealth::Ok),
-        ("--", GRACE, "?????????-", JobHealth::Overdue),
-        ("+---------", Duration::MAX, "+---------", JobHealth::Ok),
-        ("+----------", Duration::MAX, "----------", JobHealth::Overdue),
+        ("-", GRACE, "??????????", Health::Ok),
+        ("--", GRACE, "?????????-", Health::Overdue),
+        ("+---------", Duration::MAX, "+---------", Health::Ok),
+        ("+----------", Duration::MAX, "----------", Health::Overdue),
     ] {
         let nodes = memory_nodes(1);
         call_hourly(&nodes, results).await;
@@ -74,7 +87,7 @@ async fn history_names_the_schedule_the_last_run_and_the_next_time() {
     assert_eq!(last.period().date(), "2116-02-21");
     assert_eq!(last.period().start(), UNIX_EPOCH + HOUR * last.period().number().try_into().expect("small"));
     assert_eq!(history.next_time(), Some(last.period().start() + 2 * HOUR));
-    assert_eq!(history.health(GRACE), JobHealth::Overdue);
+    assert_eq!(history.health(GRACE), JobHealth::Overdue(history.periods()[9].period()));
     nodes.stop(2);
     assert!(matches!(backup(&nodes).history().await, Err(InspectError::NoQuorum(_))));
 }
@@ -86,7 +99,7 @@ async fn hung_run_and_its_waiters_excuse_nothing() {
         tokio::spawn(backup(&nodes).run_on_schedule(|_, _| pending::<()>()));
     }
     sleep(3 * HOUR).await;
-    assert_eq!(shown(&nodes, GRACE).await, ("???????>->".to_owned(), JobHealth::Overdue));
+    assert_eq!(shown(&nodes, GRACE).await, ("???????>->".to_owned(), Health::Overdue));
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +108,7 @@ async fn job_that_nobody_starts_is_overdue_and_gone_after_two_periods_and_a_week
     assert!(history(&nodes).await.is_none());
     call_hourly(&nodes, "+").await;
     sleep((7 * 24 + 1) * HOUR).await;
-    assert_eq!(shown(&nodes, GRACE).await.1, JobHealth::Overdue);
+    assert_eq!(shown(&nodes, GRACE).await.1, Health::Overdue);
     sleep(HOUR).await;
     assert!(history(&nodes).await.is_none());
 }
@@ -111,7 +124,7 @@ async fn job_that_an_eviction_refuses_is_not_healthy() {
     sleep(10 * MINUTE).await;
     let (marks, health) = shown(&nodes, GRACE).await;
     assert!(
-        marks == "??????????" && matches!(&health, JobHealth::Unknown(why) if why.contains("evicted")),
+        marks == "??????????" && matches!(&health, Health::Unknown(why) if why.contains("evicted")),
         "{health:?}"
     );
 }
@@ -122,7 +135,7 @@ async fn silent_node_that_could_vouch_leaves_the_health_unknown() {
     call_hourly(&nodes, "+-").await;
     nodes.flush(0);
     nodes.stop(1);
-    assert!(matches!(shown(&nodes, GRACE).await.1, JobHealth::Unknown(_)));
+    assert!(matches!(shown(&nodes, GRACE).await.1, Health::Unknown(_)));
 }
 
 #[tokio::test(start_paused = true)]

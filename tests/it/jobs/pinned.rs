@@ -15,7 +15,10 @@ async fn pinned_job_has_the_period_of_its_schedule_and_keeps_it() {
     sleep(secs(360)).await;
     let (pinned, period) = job.clone().pin_period().expect("periodic");
     let mut scheduled = Vec::new();
-    let schedule = job.clone().run_on_schedule(|_, period| std::future::ready(scheduled.push(period)));
+    let schedule = job.clone().run_on_schedule(|_, period| {
+        scheduled.push(period);
+        std::future::ready(())
+    });
     timeout(secs(30), schedule).await.expect_err("it does not end");
     assert_eq!((scheduled, &*period.date()), (vec![period], "2116-02-21"));
 

@@ -1,15 +1,15 @@
 //! A running schedule writes the record of its present period back to a node that may have lost it.
+//! `tests/warnings.rs` has the same on a real server.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use harness::{Server, over, promptly, until};
 use redlock_quorum::testing::{MemoryNodes, Partition};
 use redlock_quorum::{JobHealth, Once, OnceJob, Redlock, Skipped};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::common::{HOUR, MINUTE, connected, secs};
+use crate::common::{HOUR, MINUTE, secs};
 
 const DONE: Once<()> = Once::Skipped(Skipped::Done);
 
@@ -111,30 +111,11 @@ async fn failing_schedule_restores_only_its_own_record_and_for_the_next_period()
     tokio::spawn(service.job().run_on_schedule(async |_, _| Err::<(), ()>(())));
     sleep(HOUR + 10 * MINUTE).await;
     service.nodes.restart_empty(0);
-    for health in [JobHealth::Ok, JobHealth::Overdue] {
+    for is_overdue in [false, true] {
         sleep(MINUTE).await;
         let history = service.job().history().await.expect("a quorum").expect("the schedule is back");
-        assert!(history.last_done().is_none() && history.health(MINUTE) == health);
+        assert!(history.last_done().is_none());
+        assert_eq!(matches!(history.health(MINUTE), JobHealth::Overdue(_)), is_overdue);
         sleep(HOUR).await;
     }
-}
-
-/// Guarantee: One run of a job
-#[tokio::test]
-async fn record_returns_to_a_real_server_that_has_restarted_empty() {
-    let mut server = Server::start().await;
-    let job = connected(over([server.address()])).await.once("invoices").every(secs(10_000_000_000));
-    assert_eq!(promptly(job.clone().run(async |_| ())).await.expect("a quorum"), Once::Ran(()));
-    let (record, reads) = (server.value("redlock#done:invoices:0").await, server.calls("evalsha").await);
-    assert!(record.is_some());
-    tokio::spawn(job.clone().run_on_schedule(async |_, _| ()));
-    until("the schedule has sent its reads", async || server.calls("evalsha").await >= reads + 4).await;
-    // The replies arrive in order.
-    promptly(job.inspect()).await.expect("a quorum");
-    server.restart_empty().await;
-    until("both records", async || {
-        server.value("redlock#done:invoices:0").await == record
-            && server.value("redlock#done:invoices:").await.is_some()
-    })
-    .await;
 }

@@ -7,12 +7,12 @@ use clap::Args;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use redlock_quorum::internal::{in_utc, printable, scheduled_jobs};
 use redlock_quorum::{
-    InspectError, JobHealth, JobHistory, PeriodState, PeriodStatus, Redlock, RedlockBuilder,
+    InspectError, JobHealth, JobHistory, Period, PeriodState, PeriodStatus, Redlock, RedlockBuilder,
 };
 use serde_json::{Value, json};
 
 use crate::exit::CommandError;
-use crate::json::{in_words, named_state_as_json, print_json};
+use crate::json::{in_words, print_json};
 use crate::messages::{print_table, shell_word, warn};
 use crate::settings::ConnectionOptions;
 use crate::slots::seconds_since_1970;
@@ -35,7 +35,7 @@ pub(crate) struct JobsOptions {
     grace: Option<Duration>,
     /// Exit with 1 if a job is overdue or not found, or if that cannot be decided, and say why on the standard
     /// error. Needs names, because a job that nobody starts leaves the list
-    #[arg(long, requires = "names")]
+    #[arg(long)]
     check: bool,
     /// Print JSON, for other programs
     #[arg(long)]
@@ -46,10 +46,20 @@ pub(crate) async fn jobs(
     options: &JobsOptions,
     connection: &ConnectionOptions,
 ) -> Result<ExitCode, CommandError> {
+    if options.check && options.names.is_empty() {
+        return Err(CommandError(
+            "--check needs the names of the jobs, because a job that nobody starts leaves the list"
+                .to_owned(),
+        ));
+    }
     let jobs = match read(options, connection.builder()?.read_only()).await {
         Err(CommandError(error)) if options.check => {
-            warn(format_args!("it is unknown whether the jobs have run: {error}"));
-            return Ok(ExitCode::FAILURE);
+            let unread = |name: &String| ShownJob {
+                name: name.clone(),
+                history: None,
+                health: Some(JobHealth::Unknown(error.clone())),
+            };
+            options.names.iter().map(unread).collect()
         }
         jobs => jobs?,
     };
@@ -61,8 +71,11 @@ pub(crate) async fn jobs(
     if jobs.is_empty() && !options.json {
         warn("no job with --cron or --every has stored its schedule in this namespace");
     }
+    // Without `--check`, the table says enough about a job that is overdue.
     for job in &jobs {
-        if let Some(problem) = job.problem().filter(|_| options.check || job.is_unknown()) {
+        if let Some(problem) =
+            job.problem().filter(|_| options.check || !matches!(job.health, Some(JobHealth::Overdue(_))))
+        {
             warn(problem);
         }
     }
@@ -84,7 +97,7 @@ async fn histories(redlock: &Redlock, options: &JobsOptions) -> Result<Vec<Shown
     };
     let mut jobs: Vec<ShownJob> = stream::iter(names).map(read).buffered(BATCH).try_collect().await?;
     // A record can expire after the scan.
-    jobs.retain(|job| !is_search || job.found.is_some());
+    jobs.retain(|job| !is_search || job.history.is_some());
     Ok(jobs)
 }
 
@@ -94,74 +107,73 @@ pub(crate) fn print_jobs(jobs: &[ShownJob]) {
 
 pub(crate) struct ShownJob {
     name: String,
+    history: Option<JobHistory>,
     /// `None` if the servers have no schedule for this name.
-    found: Option<(JobHistory, JobHealth)>,
+    health: Option<JobHealth>,
 }
 
 impl ShownJob {
     pub(crate) fn new(name: String, history: Option<JobHistory>, grace: Duration) -> Self {
         let health = history.as_ref().map(|history| history.health(grace));
-        ShownJob { name, found: history.zip(health) }
-    }
-
-    /// Such a job needs more words than the table has.
-    pub(crate) fn is_unknown(&self) -> bool {
-        matches!(self.found, None | Some((_, JobHealth::Unknown(_))))
+        ShownJob { name, history, health }
     }
 
     /// Returns why `--check` fails.
     pub(crate) fn problem(&self) -> Option<String> {
         let name = printable(&self.name);
-        let Some((history, health)) = &self.found else {
-            return Some(format!(
+        Some(match &self.health {
+            None => format!(
                 "the job {name} was not found: check its name and namespace. It may not have been started with --cron \
                  or --every for over a week, or since the servers have lost their data"
-            ));
-        };
-        match health {
-            JobHealth::Ok => None,
-            JobHealth::Overdue => Some(match last_done(history) {
-                Some(last) => format!("the job {name} is overdue: its last success was {last}"),
-                None => format!("the job {name} is overdue: none of its last ten periods is done"),
-            }),
-            JobHealth::Unknown(reason) => {
-                Some(format!("it is unknown whether the job {name} has run: {reason}"))
+            ),
+            Some(JobHealth::Ok) => return None,
+            Some(JobHealth::Overdue(due)) => {
+                format!("the job {name} is overdue: {}", lateness(self.history.as_ref()?, *due))
             }
-        }
+            Some(JobHealth::Unknown(reason)) => {
+                format!("it is unknown whether the job {name} has run: {reason}")
+            }
+        })
     }
 
     fn state(&self) -> &'static str {
-        match self.found {
+        match self.health {
             None => "not_found",
-            Some((_, JobHealth::Ok)) => "ok",
-            Some((_, JobHealth::Overdue)) => "overdue",
-            Some((_, JobHealth::Unknown(_))) => "unknown",
+            Some(JobHealth::Ok) => "ok",
+            Some(JobHealth::Overdue(_)) => "overdue",
+            Some(JobHealth::Unknown(_)) => "unknown",
         }
     }
 
     fn row(&self) -> [String; 6] {
-        let history = self.found.as_ref().map(|(history, _)| history);
-        let marks = history.filter(|history| !history.periods().is_empty());
+        let schedule = self.history.as_ref().map(|history| printable(history.schedule()));
+        let readable = self.history.as_ref().filter(|history| !history.periods().is_empty());
         let [schedule, last_done, marks, next] = [
-            history.map(|history| printable(history.schedule())),
-            history.and_then(last_done),
-            marks.map(|history| history.periods().iter().map(|period| names_of(period).0).collect()),
-            history.and_then(|history| Some(shown_time(history, history.next_time()?))),
+            schedule,
+            readable.map(|history| last_done(history).unwrap_or_else(|| "not in the last 10".to_owned())),
+            readable.map(|history| history.periods().iter().map(|period| names_of(period).0).collect()),
+            readable.and_then(|history| Some(shown_time(history, history.next_time()?))),
         ]
-        .map(|cell| cell.unwrap_or_else(|| "none".to_owned()));
-        let state = if self.problem().is_some() { self.state().replace('_', " ") } else { String::new() };
+        .map(Option::unwrap_or_default);
+        let state =
+            if self.health == Some(JobHealth::Ok) { String::new() } else { self.state().replace('_', " ") };
         [shell_word(self.name.as_bytes()), schedule, last_done, marks, next, state]
     }
 
     pub(crate) fn as_json(&self) -> Value {
-        let history = self.found.as_ref().map(|(history, _)| history);
+        let history = self.history.as_ref();
         let last = history.and_then(JobHistory::last_done).map(PeriodStatus::status);
         let periods = history.iter().flat_map(|history| history.periods()).map(|period| {
             let status = period.status();
-            let mut shown = named_state_as_json(status.lock_name().as_bytes(), status.lock(), Some(status));
-            shown["scheduled"] = in_words(Some(period.period().start())).into();
-            shown["state"] = names_of(period).1.into();
-            shown
+            json!({
+                "scheduled": in_words(Some(period.period().start())),
+                "state": names_of(period).1,
+                "done_since": in_words(status.done_since()),
+                "done_by": status.done_by(),
+                "unknown_until": in_words(status.unknown_until()),
+                "lock": status.lock_name(),
+                "holder": status.lock().holder(),
+            })
         });
         json!({
             "name": self.name,
@@ -174,6 +186,22 @@ impl ShownJob {
             "periods": periods.collect::<Vec<_>>(),
         })
     }
+}
+
+/// Says what is known about a job that is overdue.
+fn lateness(history: &JobHistory, due: Period) -> String {
+    let mut text =
+        format!("its run for {} is not done, and --grace is over", shown_time(history, due.start()));
+    if let Some(last) = last_done(history) {
+        text += &format!(". Its last success was {last}");
+    }
+    // The oldest, because the later ones may wait for it.
+    if let Some(running) = history.periods().iter().find(|period| period.state() == PeriodState::Running) {
+        let holder = printable(running.status().lock().holder().unwrap_or_default());
+        text +=
+            &format!(". {holder} still has the lock for {}", shown_time(history, running.period().start()));
+    }
+    text
 }
 
 /// Returns the mark of a period in the table, and its state in JSON.
