@@ -119,3 +119,39 @@ async fn failing_schedule_restores_only_its_own_record_and_for_the_next_period()
         sleep(HOUR).await;
     }
 }
+
+/// Guarantee: One run of a job
+#[tokio::test(start_paused = true)]
+async fn success_of_an_earlier_period_is_not_restored_as_the_present_one() {
+    let service = Service::new(1);
+    let mut results = [Ok(())].into_iter();
+    tokio::spawn(
+        service.job().run_on_schedule(move |_, _| std::future::ready(results.next().unwrap_or(Err(())))),
+    );
+    sleep(HOUR + 10 * MINUTE).await;
+    service.nodes.restart(0);
+    sleep(MINUTE).await;
+    assert!(!service.job().inspect().await.expect("a quorum").is_done());
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_success_of_an_earlier_period_does_not_displace_the_present_record() {
+    let service = Service::new(1);
+    service.start("a");
+    sleep(6 * MINUTE).await;
+    tokio::spawn(service.job().run(|_| sleep(HOUR + 10 * MINUTE)));
+    sleep(HOUR + 20 * MINUTE).await;
+    service.nodes.restart_empty(0);
+    assert_eq!(service.job().wait().run(async |_| ()).await.expect("a quorum"), DONE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_was_down_at_the_start_gets_the_records() {
+    let service = Service::new(3);
+    service.nodes.stop(2);
+    service.start("a");
+    sleep(10 * MINUTE).await;
+    service.nodes.restart_empty(2);
+    sleep(secs(1)).await;
+    assert_eq!((service.nodes.keys(2), service.runs()), (service.nodes.keys(0), 1));
+}
