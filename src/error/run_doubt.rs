@@ -8,7 +8,8 @@ use crate::protocol::ledger::DOUBT_REMEDIES;
 use crate::protocol::once::EndOfDoubt;
 use crate::protocol::text::{in_utc, printable};
 
-/// Why a call has failed with [`RunUnknown`](AcquireError::RunUnknown). `{}` prints the cause and its remedies.
+/// Why a call has failed with [`RunUnknown`](AcquireError::RunUnknown). `{}` prints the cause and its
+/// remedies.
 #[derive(Clone, Debug)]
 pub struct RunDoubt {
     pub(crate) cause: DoubtCause,

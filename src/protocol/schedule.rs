@@ -45,8 +45,9 @@ impl ScheduleRecord {
         Command::Inspect { key: key.with(Usage::Untracked) }
     }
 
-    /// Returns the schedule of a job, from the answers to a [read](Self::read). A node that was down during an edit
-    /// still has the former schedule, so the one that most nodes show counts, and after a tie the one that began last.
+    /// Returns the schedule of a job, from the answers to a [read](Self::read). A node that was down during
+    /// an edit still has the former schedule, so the one that most nodes show counts, and after a tie the one
+    /// that began last.
     pub fn found_by(key: &Key, read: &Round) -> Option<Self> {
         let shown = || records_found(read).filter_map(|record| parse(&record.value));
         let nodes_with = |name| shown().filter(|(_, other)| *other == name).count();

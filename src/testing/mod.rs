@@ -253,15 +253,17 @@ impl MemoryNodes {
         self.record(format_args!("node {node} restarts empty"));
     }
 
-    /// Saves the data of a node, like `SAVE`, for [`restart_from_snapshot`](MemoryNodes::restart_from_snapshot).
+    /// Saves the data of a node, like `SAVE`, for
+    /// [`restart_from_snapshot`](MemoryNodes::restart_from_snapshot).
     #[track_caller]
     pub fn snapshot(&self, node: usize) {
         self.node(node).snapshot();
         self.record(format_args!("node {node} takes a snapshot"));
     }
 
-    /// Restarts a node with the data of its last [`snapshot`](MemoryNodes::snapshot), as after a crash of Redis with
-    /// its default persistence. Without a snapshot, or after a flush or an empty restart since then, the node is empty.
+    /// Restarts a node with the data of its last [`snapshot`](MemoryNodes::snapshot), as after a crash of
+    /// Redis with its default persistence. Without a snapshot, or after a flush or an empty restart since
+    /// then, the node is empty.
     #[track_caller]
     pub fn restart_from_snapshot(&self, node: usize) {
         self.node(node).restart(DataAfterRestart::Snapshot);

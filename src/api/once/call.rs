@@ -26,7 +26,8 @@ use crate::protocol::text::printable;
 /// A run may block this many later periods without a warning.
 const SILENT_OVERLAPS: usize = 2;
 
-/// A call that begins later after its scheduled time may come from a scheduler whose schedule was just edited.
+/// A call that begins later after its scheduled time may come from a scheduler whose schedule was just
+/// edited.
 const MAX_USUAL_DELAY: Duration = Duration::from_secs(600);
 
 impl OnceJob {
@@ -43,8 +44,8 @@ impl OnceJob {
         let is_late = last_check.is_some();
         let call = Arc::new(Job { last_check, ..self.begin(&slot).map_err(AcquireError::from)? });
         let turn = call.wait_for_turn().await;
-        // The lock may belong to a run on the former schedule, or to a late call that is about to find that run. The
-        // next late call must find it, too.
+        // The lock may belong to a run on the former schedule, or to a late call that is about to find that
+        // run. The next late call must find it, too.
         let keeps_other = is_late && !matches!(turn, Ok(Turn::Run(..) | Turn::Done(_)));
         // In a task, so that a job that blocks its thread or ends the process is listed, too.
         let stored = slot.period().filter(|_| stores_schedule(&turn)).map(|period| {
@@ -154,8 +155,8 @@ impl OnceJob {
         ));
     }
 
-    /// A lock does not show its age. But a run also holds the lock of its slot, so it is older than the recent
-    /// periods if it has none of their locks. If one of them is done, the run is that of a named slot.
+    /// A lock does not show its age. But a run also holds the lock of its slot, so it is older than the
+    /// recent periods if it has none of their locks. If one of them is done, the run is that of a named slot.
     async fn holder_of_old_run(
         &self,
         shared: &CheckedLock,

@@ -29,7 +29,8 @@ pub struct JobHistory {
 pub struct PeriodStatus {
     period: Period,
     status: JobStatus,
-    /// Whether a quorum knew the schedule at the start of the period. `None` if silent nodes would decide that.
+    /// Whether a quorum knew the schedule at the start of the period. `None` if silent nodes would decide
+    /// that.
     was_scheduled: Option<bool>,
 }
 
@@ -40,11 +41,11 @@ pub enum PeriodState {
     Done,
     /// It has no record, and a call holds its lock. That call runs the job, or waits for an earlier run.
     Running,
-    /// It has no record, although the nodes knew the schedule at its start. The job has failed, or nobody has started
-    /// it, unless the record was deleted or a server has restarted from an older snapshot.
+    /// It has no record, although the nodes knew the schedule at its start. The job has failed, or nobody has
+    /// started it, unless the record was deleted or a server has restarted from an older snapshot.
     NoRecord,
-    /// It has no record, but that proves nothing: the nodes did not know the schedule at its start, or may have
-    /// evicted the record.
+    /// It has no record, but that proves nothing: the nodes did not know the schedule at its start, or may
+    /// have evicted the record.
     Unknown,
 }
 
@@ -60,11 +61,12 @@ pub enum JobHealth {
 }
 
 impl OnceJob {
-    /// Shows the last ten periods of the job with this name, as [`redlock jobs`](crate::guide::jobs#checking-that-jobs-run)
-    /// does. Changes nothing. It uses the schedule that the job's calls have stored, and so needs no `cron` or `every`.
+    /// Shows the last ten periods of the job with this name, as
+    /// [`redlock jobs`](crate::guide::jobs#checking-that-jobs-run) does. Changes nothing. It uses the
+    /// schedule that the job's calls have stored, and so needs no `cron` or `every`.
     ///
-    /// Returns `None` if the nodes have no schedule: the job has named slots, nobody has called it for two periods
-    /// and a week, or the nodes have lost their data. So alert on `None`, too.
+    /// Returns `None` if the nodes have no schedule: the job has named slots, nobody has called it for two
+    /// periods and a week, or the nodes have lost their data. So alert on `None`, too.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -124,8 +126,8 @@ impl JobHistory {
         &self.schedule
     }
 
-    /// The last ten periods, which end with the present one. Empty if this program cannot read the schedule, because
-    /// it lacks its time zone or the feature `cron`.
+    /// The last ten periods, which end with the present one. Empty if this program cannot read the schedule,
+    /// because it lacks its time zone or the feature `cron`.
     pub fn periods(&self) -> &[PeriodStatus] {
         &self.periods
     }
@@ -140,9 +142,9 @@ impl JobHistory {
         self.next
     }
 
-    /// Whether the job was overdue when the history was read. The period that is *due* is the latest whose scheduled
-    /// time is `grace` past, or else the oldest of the ten. So `grace` must exceed the delay and the time of a normal
-    /// run.
+    /// Whether the job was overdue when the history was read. The period that is *due* is the latest whose
+    /// scheduled time is `grace` past, or else the oldest of the ten. So `grace` must exceed the delay and
+    /// the time of a normal run.
     ///
     /// A run in progress does not count, because the waiters behind a run that hangs hold locks, too.
     pub fn health(&self, grace: Duration) -> JobHealth {

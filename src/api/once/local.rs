@@ -1,5 +1,5 @@
-//! The time zone in which the command counts the periods of `--every` above an hour. A *local time* is what the
-//! clocks of the zone show, as a duration since they showed 1970.
+//! The time zone in which the command counts the periods of `--every` above an hour. A *local time* is what
+//! the clocks of the zone show, as a duration since they showed 1970.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,8 +18,8 @@ pub(crate) struct LocalZone {
 impl LocalZone {
     /// Returns `None` if the zone has the clocks of UTC all year.
     ///
-    /// A zone from a copied file has no name, so its offset in winter names it. In summer, other machines then take
-    /// each of its periods to begin an hour later than it does.
+    /// A zone from a copied file has no name, so its offset in winter names it. In summer, other machines
+    /// then take each of its periods to begin an hour later than it does.
     #[cfg(feature = "cli")]
     pub(crate) fn new(zone: TimeZone, now: Duration) -> Option<Self> {
         let [winter, summer] = offsets(&zone, now);
@@ -38,8 +38,8 @@ impl LocalZone {
         Duration::from_secs(time.as_secs().saturating_add_signed(offset.into()))
     }
 
-    /// Returns when the clocks first show this local time, or skip it. A later start would let a missing record count
-    /// in a ledger that began after the job has run.
+    /// Returns when the clocks first show this local time, or skip it. A later start would let a missing
+    /// record count in a ledger that began after the job has run.
     pub(super) fn earliest_at(&self, local: Duration) -> Duration {
         let time = self.zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(timestamp(local)));
         let Ok(mut earliest) = time.earlier() else { return local };

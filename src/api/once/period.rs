@@ -6,8 +6,8 @@ use super::timetable::Occurrence;
 use crate::protocol::text::date_and_time;
 
 /// The period for which [`run_on_schedule`](crate::OnceJob::run_on_schedule) runs a job, or to which
-/// [`pin_period`](crate::OnceJob::pin_period) has pinned it. Take dates from here, and not from the clock: a run can start
-/// late, and outlast its period.
+/// [`pin_period`](crate::OnceJob::pin_period) has pinned it. Take dates from here, and not from the clock: a
+/// run can start late, and outlast its period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Period {
     number: u64,
@@ -20,9 +20,9 @@ impl Period {
         Period { number: period.number, start: UNIX_EPOCH + period.start, local_start: period.local_start() }
     }
 
-    /// With `cron`, the Unix time of its [start](Period::start). With [`every`](crate::OnceJob::every), how many periods
-    /// have passed between 1970 and this one. It is the same on all machines and in each retry, so it suits an
-    /// idempotency key.
+    /// With `cron`, the Unix time of its [start](Period::start). With [`every`](crate::OnceJob::every), how
+    /// many periods have passed between 1970 and this one. It is the same on all machines and in each retry,
+    /// so it suits an idempotency key.
     pub fn number(self) -> u64 {
         self.number
     }

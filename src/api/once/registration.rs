@@ -34,8 +34,8 @@ impl Registration {
         record.was_known_at(time, &read, self.job.request.client.config().quorum)
     }
 
-    /// For a late start in `period`. A scheduler such as Kubernetes makes up for the last time of a schedule that was
-    /// edited, although the former schedule has done that work under another slot.
+    /// For a late start in `period`. A scheduler such as Kubernetes makes up for the last time of a schedule
+    /// that was edited, although the former schedule has done that work under another slot.
     pub(super) async fn run_on_other_schedule(&self, period: &Occurrence) -> Option<DoubtCause> {
         let (_, _, other) = self.read().await;
         let other = Timetable::named(&other?)?;
@@ -50,8 +50,9 @@ impl Registration {
         })
     }
 
-    /// For a call of `run`, which cannot tell what the nodes have lost in the present period. The call may have
-    /// waited, so this is not about the call's own period. With `keeps_other`, the record of another schedule stays.
+    /// For a call of `run`, which cannot tell what the nodes have lost in the present period. The call may
+    /// have waited, so this is not about the call's own period. With `keeps_other`, the record of another
+    /// schedule stays.
     pub(super) async fn renew_for_call(&self, keeps_other: bool) {
         let (read, record, other) = self.read().await;
         self.warn_of(other.as_deref());
@@ -124,7 +125,8 @@ impl Registration {
         self.was_accepted.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the answers, the record of this schedule, and the name of another schedule if the nodes have that.
+    /// Returns the answers, the record of this schedule, and the name of another schedule if the nodes have
+    /// that.
     async fn read(&self) -> (Round, ScheduleRecord, Option<String>) {
         let read = self.ask(|_| ScheduleRecord::read(&self.key), Round::is_complete).await;
         match ScheduleRecord::found_by(&self.key, &read) {

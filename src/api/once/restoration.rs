@@ -1,10 +1,10 @@
 //! Writes the record of a period back to a node that may have lost it.
 //!
-//! With Redis's default snapshots, a crash just after a monthly run loses the record of that run, but not the older
-//! record of the schedule. A replica that starts weeks later would then repeat the run. Reading the record regularly
-//! would not help, because a missing record looks the same after `forget`. But a node that may have lost data also
-//! waits before it votes again. So a running schedule writes the record when such a wait begins, and no call gets
-//! the lock of the job from that node until the wait ends.
+//! With Redis's default snapshots, a crash just after a monthly run loses the record of that run, but not the
+//! older record of the schedule. A replica that starts weeks later would then repeat the run. Reading the
+//! record regularly would not help, because a missing record looks the same after `forget`. But a node that
+//! may have lost data also waits before it votes again. So a running schedule writes the record when such a
+//! wait begins, and no call gets the lock of the job from that node until the wait ends.
 
 use std::collections::BTreeSet;
 
@@ -68,7 +68,8 @@ pub(super) async fn restore(
 ) -> BTreeSet<NodeIndex> {
     let (client, slot) = (&job.request.client, Slot::Period(period.clone()));
     let record = job.record(&slot, &job.full_name(&slot));
-    // The answer to a write does not show whether the record was missing, because a plain `SET` precedes its script.
+    // The answer to a write does not show whether the record was missing, because a plain `SET` precedes its
+    // script.
     let read = Command::Inspect { key: record.key.with(Usage::Untracked) };
     let before = client.context.ask_all(client.config(), &read).await;
     let command = |node| if nodes.contains(&node) { record.restore(value.clone()) } else { read.clone() };

@@ -1,8 +1,9 @@
 //! A job that starts itself in each period.
 //!
 //! Each attempt is an ordinary call of the job, which waits for the locks until its period ends. A second loop
-//! reports the periods without a run, a third renews the [record of the schedule](crate::protocol::schedule), and
-//! a fourth [restores](super::restoration) the record of the present period. They are separate, because the first one stands still while a run hangs.
+//! reports the periods without a run, a third renews the [record of the schedule](crate::protocol::schedule),
+//! and a fourth [restores](super::restoration) the record of the present period. They are separate, because
+//! the first one stands still while a run hangs.
 //!
 //! All loops follow the wall clock, also backwards. Otherwise, a clock that was ahead would stop the job in
 //! silence after its correction.
@@ -68,8 +69,9 @@ impl OnceJob {
     /// tries again after a backoff. It grows fourfold, from 1 s, or less for short periods, to a quarter of the
     /// period and at most 6 hours. If the job could not start, it is at most 5 minutes. With
     /// [`at_most_once`](OnceJob::at_most_once), a job that has started is not tried again. This call never
-    /// repeats a period that it has seen done, even if the nodes lose the record or the clock is set back. It also
-    /// writes the record of the present period back to a node that restarts, fails over or loses its data.
+    /// repeats a period that it has seen done, even if the nodes lose the record or the clock is set back. It
+    /// also writes the record of the present period back to a node that restarts, fails over or loses its
+    /// data.
     ///
     /// The attempts end with the period, and it is not made up for. If this client then does not know it as
     /// done, it logs a warning, and counts the period in `redlock_missed_periods_total`. With `at_most_once`, a
@@ -216,7 +218,8 @@ struct Memory {
     earliest: Duration,
     /// The start of the period that contained `earliest`, if the nodes could not vouch for it.
     waived: Option<Duration>,
-    /// The start of the last period that was seen done while it was the present one, and the value of its record.
+    /// The start of the last period that was seen done while it was the present one, and the value of its
+    /// record.
     record: Option<(Duration, Value)>,
 }
 
@@ -224,7 +227,7 @@ impl Schedule {
     fn new(job: OnceJob) -> Result<Self, SettingsError> {
         let job = job.no_overlap().wait();
         let slot = job.present_slot()?;
-        job.check(&job.full_name(&slot))?;
+        // Checks the settings, without sending anything.
         job.begin(&slot)?;
         let SlotSetting::Periodic(timetable) = job.slot.clone() else {
             let bound = format_args!("replaced by `cron` or `every` for a job that runs on a schedule");
@@ -406,7 +409,8 @@ impl Schedule {
                 };
                 // A node that confirms late has missed the last renewal.
                 if !is_registered || nodes.len() < count_before {
-                    // Another replica may have done the period just before the loss, so a new record must not cover it.
+                    // Another replica may have done the period just before the loss, so a new record must not
+                    // cover it.
                     is_registered = self.registration.renew(&period, || true).await.is_ok();
                 }
                 if is_registered && nodes.is_empty() {

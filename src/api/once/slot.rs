@@ -100,7 +100,8 @@ impl Slot {
         }
     }
 
-    /// How long the slot is recorded as done. The record of a period outlasts its span even if it is written early.
+    /// How long the slot is recorded as done. The record of a period outlasts its span even if it is written
+    /// early.
     pub(super) fn lifetime(&self) -> Lifetime {
         match self {
             Slot::Named { remember: Duration::MAX, .. } => Lifetime::Forever,

@@ -137,8 +137,9 @@ impl Timetable {
         }
     }
 
-    /// Returns whether a stored name means this schedule. Machines can spell one schedule differently, as with `UTC`
-    /// and `Etc/UTC`. If they replaced each other's record, it would always be new, and the job never overdue.
+    /// Returns whether a stored name means this schedule. Machines can spell one schedule differently, as
+    /// with `UTC` and `Etc/UTC`. If they replaced each other's record, it would always be new, and the job
+    /// never overdue.
     #[cfg_attr(not(feature = "cron"), allow(unused_variables))]
     pub(super) fn has_name(&self, name: &str, now: Duration) -> bool {
         name == self.name()
@@ -248,8 +249,8 @@ impl Occurrence {
         self.next().next().end
     }
 
-    /// Returns for how long from its start a missing record proves that it has not run. For an hourly job at 14:00,
-    /// that is until 24:00.
+    /// Returns for how long from its start a missing record proves that it has not run. For an hourly job at
+    /// 14:00, that is until 24:00.
     pub(super) fn record_span(&self) -> Duration {
         let tenth_time = (1..KEPT_PERIODS).fold(self.clone(), |period, _| period.next()).end;
         tenth_time.saturating_sub(self.start).clamp(MIN_RECORD_SPAN, FOREVER.as_duration())

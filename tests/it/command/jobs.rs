@@ -22,8 +22,8 @@ impl Machine {
         Machine { nodes, zone: "UTC" }
     }
 
-    /// Runs a line of the shell at this time of 2027 in UTC, such as `01-04T04:00`. Returns its exit code, its output
-    /// and its messages.
+    /// Runs a line of the shell at this time of 2027 in UTC, such as `01-04T04:00`. Returns its exit code,
+    /// its output and its messages.
     async fn run(&self, time: &str, line: &str) -> (i32, String, String) {
         let time: jiff::Timestamp = format!("2027-{time}Z").parse().expect("a time");
         let clock = Clock::stopped().expect("a clock");
@@ -38,7 +38,8 @@ impl Machine {
         (output.status.code().expect("an exit code"), text(output.stdout), text(output.stderr))
     }
 
-    /// `backup` succeeds in five nights, and `db:invoices` fails in the last three. Two other jobs have named slots.
+    /// `backup` succeeds in five nights, and `db:invoices` fails in the last three. Two other jobs have named
+    /// slots.
     async fn run_five_nights(&self) {
         for day in 4..=8 {
             for (job, program) in

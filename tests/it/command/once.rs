@@ -19,7 +19,8 @@ use super::{TTL, all_succeed, bash, on_thread, redlock, run};
 #[tokio::test]
 async fn daily_job_runs_once_for_each_local_date() {
     let cluster = Cluster::start(1).await;
-    // These two time zones never have the same date. To a late start, the second looks like an edit of the schedule.
+    // These two time zones never have the same date. To a late start, the second looks like an edit of the
+    // schedule.
     for (zone, output) in [("AAA-12", "ran\n"), ("AAA-12", ""), ("AAA+12", "ran\n")] {
         let mut command = redlock(&cluster);
         command.env("TZ", zone).args([

@@ -1,4 +1,5 @@
-//! The last ten periods of a job, and whether it is overdue. The simulated clock starts 382 s before midnight.
+//! The last ten periods of a job, and whether it is overdue. The simulated clock starts 382 s before
+//! midnight.
 
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
@@ -45,7 +46,8 @@ async fn shown(nodes: &MemoryNodes, grace: Duration) -> (String, Health) {
     (marks.collect(), health)
 }
 
-/// Calls the job at each full hour, where it succeeds for `+`, and fails for `-`. Returns ten minutes after the last.
+/// Calls the job at each full hour, where it succeeds for `+`, and fails for `-`. Returns ten minutes after
+/// the last.
 async fn call_hourly(nodes: &MemoryNodes, results: &str) {
     let mut time = Instant::now() + secs(382);
     for result in results.chars().map(|mark| if mark == '+' { Ok(()) } else { Err(()) }) {

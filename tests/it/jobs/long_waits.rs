@@ -1,4 +1,5 @@
-//! Runs and waits that outlast their period, or the record of their slot, which lives for eleven minutes here.
+//! Runs and waits that outlast their period, or the record of their slot, which lives for eleven minutes
+//! here.
 
 use std::future::pending;
 use std::pin::pin;
@@ -61,8 +62,8 @@ async fn waiter_behind_a_dead_run_that_outlasts_its_record_fails() {
     assert!(is_unknown(&waited) && !format!("{waited:?}").contains("if-unknown"), "{waited:?}");
 }
 
-/// A local waiter asks no node for the lock. A remote one is partitioned for a part of its wait. The tenth scheduled
-/// time after their own is 621.6 s after the calls.
+/// A local waiter asks no node for the lock. A remote one is partitioned for a part of its wait. The tenth
+/// scheduled time after their own is 621.6 s after the calls.
 #[tokio::test(start_paused = true)]
 async fn waiter_takes_over_a_failed_run_only_before_the_tenth_time() {
     for (is_local, run_time) in [(false, 620), (true, 620), (false, 623), (true, 623)] {

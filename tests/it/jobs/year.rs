@@ -72,7 +72,8 @@ impl Service {
 }
 
 /// Each day, a replica crashes, or all are down for two hours in a deployment. A fifth of the runs crash, too.
-/// On every second day, all nodes restart at noon from their snapshots of midnight, and a replica is then replaced.
+/// On every second day, all nodes restart at noon from their snapshots of midnight, and a replica is then
+/// replaced.
 /// Guarantee: One run of a job
 #[tokio::test(start_paused = true)]
 async fn heavy_crashes_and_deployments_leave_one_run_for_each_time_with_tzdata() {

@@ -29,12 +29,12 @@ pub(crate) struct JobsOptions {
     /// Show only these jobs
     #[arg(value_name = "NAME", value_parser = job_name)]
     names: Vec<String>,
-    /// How long after its scheduled time a job must be done, but at most ten periods. With --every, that time is
-    /// the start of the period: for 1d, midnight [default: 1h]
+    /// How long after its scheduled time a job must be done, but at most ten periods. With --every, that time
+    /// is the start of the period: for 1d, midnight [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     grace: Option<Duration>,
-    /// Exit with 1 if a job is overdue or not found, or if that cannot be decided, and say why on the standard
-    /// error. Needs names, because a job that nobody starts leaves the list
+    /// Exit with 1 if a job is overdue or not found, or if that cannot be decided, and say why on the
+    /// standard error. Needs names, because a job that nobody starts leaves the list
     #[arg(long)]
     check: bool,
     /// Print JSON, for other programs

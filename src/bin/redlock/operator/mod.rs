@@ -1,4 +1,5 @@
-//! The verbs for operators. `jobs.rs`, `list.rs` and `status.rs` only read, and `change.rs` has those that write.
+//! The verbs for operators. `jobs.rs`, `list.rs` and `status.rs` only read, and `change.rs` has those that
+//! write.
 
 pub(crate) mod change;
 pub(crate) mod jobs;
