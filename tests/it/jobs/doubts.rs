@@ -39,7 +39,7 @@ async fn late_waiter_takes_over() {
     let nodes = memory_nodes(1);
     let job = || nodes.redlock().once("backup").every(MINUTE).wait().run_if_unknown();
     let fails = job().run(async |_| {
-        sleep(HOUR).await;
+        sleep(11 * MINUTE).await;
         Err::<(), ()>(())
     });
     let (_, waited) = tokio::join!(fails, job().run(async |_| ()));

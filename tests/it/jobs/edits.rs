@@ -85,8 +85,8 @@ async fn start_runs_unless_all_conditions_hold() {
 #[tokio::test(start_paused = true)]
 async fn late_start_that_waits_for_the_old_run_does_not_repeat_it() {
     let edited = Edited::after(1, Err(())).await;
-    tokio::spawn(edited.job(OLD).run(|_| sleep(HOUR)));
-    assert!(!edited.runs_at(9 * HOUR + 30 * MINUTE, edited.job("0 8 * * * UTC")).await);
+    tokio::spawn(edited.job(OLD).run(|_| sleep(2 * MINUTE)));
+    assert!(!edited.runs_at(9 * HOUR + MINUTE, edited.job("0 8 * * * UTC")).await);
     assert!(edited.nodes.keys(0).iter().all(|key| !key.contains("T08:00")), "{:?}", edited.nodes.keys(0));
 }
 

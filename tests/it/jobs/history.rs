@@ -98,10 +98,10 @@ async fn history_names_the_schedule_the_last_run_and_the_next_time() {
 async fn hung_run_and_its_waiters_excuse_nothing() {
     let nodes = memory_nodes(1);
     for _ in 0..2 {
-        tokio::spawn(backup(&nodes).run_on_schedule(|_, _| pending::<()>()));
+        tokio::spawn(backup(&nodes).every(MINUTE).run_on_schedule(|_, _| pending::<()>()));
     }
-    sleep(3 * HOUR).await;
-    assert_eq!(shown(&nodes, GRACE).await, ("???????>->".to_owned(), Health::Overdue));
+    sleep(3 * MINUTE).await;
+    assert_eq!(shown(&nodes, secs(5)).await, ("???????>->".to_owned(), Health::Overdue));
 }
 
 #[tokio::test(start_paused = true)]

@@ -136,13 +136,14 @@ async fn success_of_an_earlier_period_is_not_restored_as_the_present_one() {
 
 #[tokio::test(start_paused = true)]
 async fn late_success_of_an_earlier_period_does_not_displace_the_present_record() {
-    let service = Service::new(1);
-    service.start("a");
-    sleep(6 * MINUTE).await;
-    tokio::spawn(service.job().run(|_| sleep(HOUR + 10 * MINUTE)));
-    sleep(HOUR + 20 * MINUTE).await;
-    service.nodes.restart_empty(0);
-    assert_eq!(service.job().wait().run(async |_| ()).await.expect("a quorum"), DONE);
+    let nodes = MemoryNodes::like_production(1, 1);
+    let job = || nodes.redlock().once("invoices").every(MINUTE);
+    tokio::spawn(job().run_on_schedule(async |_, _| ()));
+    // This run is for the period from second 22, and ends in the next one.
+    tokio::spawn(job().run(|_| sleep(secs(90))));
+    sleep(secs(100)).await;
+    nodes.restart_empty(0);
+    assert_eq!(job().wait().run(async |_| ()).await.expect("a quorum"), DONE);
 }
 
 #[tokio::test(start_paused = true)]
