@@ -278,6 +278,7 @@ async fn free_set_takes_one_write_to_each_node() {
     const RESOURCES: usize = 8;
     const TURNS: usize = 50;
     let cluster = Cluster::start_with(3, &SILENT).await;
+    let connected_at = Instant::now();
     let redlock = counted_client(cluster.builder()).await;
     let mutex = redlock.mutex_all((0..RESOURCES).map(|number| number.to_string()));
     reset_stats(&cluster).await;
@@ -293,10 +294,11 @@ async fn free_set_takes_one_write_to_each_node() {
     for server in &cluster.servers {
         until("the last release", async || server.calls("evalsha").await >= 2 * TURNS as u64).await;
         assert_eq!(server.calls("set").await, (TURNS * RESOURCES) as u64);
-        assert_eq!(
-            server.calls("evalsha").await,
-            2 * TURNS as u64,
-            "one script acquires a set, and one releases it"
+        // A client also sweeps its ledger with a script, every 5 s.
+        let (scripts, sweeps) = (server.calls("evalsha").await, connected_at.elapsed().as_secs() / 5);
+        assert!(
+            scripts <= 2 * TURNS as u64 + sweeps,
+            "{scripts}: one script acquires a set, and one releases it"
         );
     }
     cluster.assert_nothing_left().await;
