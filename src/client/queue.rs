@@ -23,13 +23,15 @@ use crate::system::clock::sleep_until;
 use crate::system::sync::lock;
 
 /// What the callers in a queue share.
-pub(crate) trait Shared: Default + Send + 'static {}
-
-impl<S: Default + Send + 'static> Shared for S {}
+pub(crate) trait Shared: Default + Send + 'static {
+    /// A waiter to which a holder can [give its turn](Position::give_turn) together with its lease.
+    /// `Infallible` if leases are not passed in this lane.
+    type Receiver: Send;
+}
 
 /// One lane: a queue for each key. The callers in a queue share an `S`, until none of them waits or has the
 /// turn.
-pub(crate) struct Queues<S> {
+pub(crate) struct Queues<S: Shared> {
     context: Arc<ClientContext>,
     index: Mutex<Index<S>>,
     /// The number of positions that are not [detached](Position::detach).
@@ -39,7 +41,7 @@ pub(crate) struct Queues<S> {
 }
 
 #[derive(Default)]
-struct Index<S> {
+struct Index<S: Shared> {
     by_key: HashMap<Key, Arc<Mutex<Queue<S>>>, RandomState>,
     /// Contended locks whose queue was removed a moment ago.
     idle: HashMap<Key, IdleTurns, RandomState>,
@@ -47,11 +49,11 @@ struct Index<S> {
 }
 
 /// Exists while a local caller requests, holds or releases the lock, or waits for it.
-pub(crate) struct Queue<S> {
+pub(crate) struct Queue<S: Shared> {
     /// The number of positions. The last one removes the queue.
     positions: usize,
     /// The callers that have not had their turn, by their number.
-    line: BTreeMap<u64, Caller>,
+    line: BTreeMap<u64, Caller<S>>,
     /// These callers get the next turn only if there is no other: see [`Turns::leave`]. Begins behind the
     /// last caller that had the turn.
     passed_over: Range<u64>,
@@ -62,9 +64,10 @@ pub(crate) struct Queue<S> {
     pub(crate) shared: S,
 }
 
-struct Caller {
+struct Caller<S: Shared> {
     arrival: Instant,
     waker: Option<Waker>,
+    receiver: Option<S::Receiver>,
 }
 
 /// The place of a caller in a queue. It can outlive the turn: that of a holder stays until its release is
@@ -112,7 +115,7 @@ impl<S: Shared> Queues<S> {
     /// Takes a place in the line, behind all smaller numbers.
     pub(crate) fn join(self: &Arc<Self>, key: &Key, number: u64, arrival: Instant) -> Position<S> {
         let joined = self.add(key, |queue| {
-            queue.line.insert(number, Caller { arrival, waker: None });
+            queue.line.insert(number, Caller { arrival, waker: None, receiver: None });
             Some(Stage::Joined(number))
         });
         joined.expect("there is always a place")
@@ -162,7 +165,7 @@ impl<S: Shared> Queues<S> {
     }
 }
 
-impl<S: Default> Index<S> {
+impl<S: Shared> Index<S> {
     fn insert(&mut self, key: &Key, now: Instant) -> Arc<Mutex<Queue<S>>> {
         let turns = self.idle.remove(key).and_then(|idle| idle.resume(now));
         let queue = Queue::new(turns.unwrap_or_else(|| Turns::new(now)));
@@ -181,7 +184,7 @@ impl<S: Default> Index<S> {
     }
 }
 
-impl<S: Default> Queue<S> {
+impl<S: Shared> Queue<S> {
     fn new(turns: Turns) -> Arc<Mutex<Self>> {
         let (line, passed_over, shared) = Default::default();
         Arc::new(Mutex::new(Queue {
@@ -197,9 +200,20 @@ impl<S: Default> Queue<S> {
 
     /// Returns the caller to which a free turn is offered.
     fn next(&self) -> Option<u64> {
+        if self.is_turn_taken { None } else { self.first() }
+    }
+
+    fn first(&self) -> Option<u64> {
         let (Range { start, end }, line) = (self.passed_over.clone(), &self.line);
-        let next = line.range(..start).chain(line.range(end..)).chain(line).next();
-        next.filter(|_| !self.is_turn_taken).map(|(number, _)| *number)
+        line.range(..start).chain(line.range(end..)).chain(line).next().map(|(number, _)| *number)
+    }
+
+    /// Takes a caller out of the line, because its turn begins.
+    fn begin_turn(&mut self, number: u64, now: Instant) -> Caller<S> {
+        let caller = self.line.remove(&number).expect("it is in the line");
+        self.turns.become_first(caller.arrival, now);
+        (self.passed_over, self.is_turn_taken) = (number + 1..number + 1, true);
+        caller
     }
 
     /// Passes over the callers that came before this time, but not over the last one.
@@ -231,13 +245,39 @@ impl<S: Shared> Position<S> {
                 queue.line.entry(number).and_modify(|caller| caller.waker = Some(context.waker().clone()));
                 return Poll::Pending;
             }
-            let caller = queue.line.remove(&number).expect("it is in the line");
-            queue.turns.become_first(caller.arrival, self.queues.context.clock.now());
-            queue.passed_over = number + 1..number + 1;
-            (queue.is_turn_taken, self.stage) = (true, Stage::HasTurn);
+            queue.begin_turn(number, self.queues.context.clock.now());
+            self.stage = Stage::HasTurn;
             Poll::Ready(Ok(()))
         })
         .await
+    }
+
+    /// Lets a holder [give its turn](Self::give_turn) to this caller. In that case, this position never gets
+    /// the turn, and must be dropped.
+    pub(crate) fn accept_lease(&self, receiver: S::Receiver) {
+        let Stage::Joined(number) = self.stage else { return };
+        lock(&self.queue).line.entry(number).and_modify(|caller| caller.receiver = Some(receiver));
+    }
+
+    /// Ends this turn if the first waiter [accepts a lease](Self::accept_lease), and `pass` returns one for
+    /// it. Also returns a new position for that waiter, which has the turn.
+    pub(crate) fn give_turn<L>(
+        &mut self,
+        pass: impl FnOnce(&S::Receiver, &mut Turns, Instant) -> Option<L>,
+    ) -> Option<(S::Receiver, L, Self)> {
+        let (mut locked, now) = (lock(&self.queue), self.queues.context.clock.now());
+        let queue = &mut *locked;
+        let number = queue.first().filter(|_| self.stage == Stage::HasTurn)?;
+        // Without a waker, the caller may not count as present yet.
+        let Caller { waker: Some(_), receiver: Some(receiver), .. } = &queue.line[&number] else {
+            return None;
+        };
+        let lease = pass(receiver, &mut queue.turns, now)?;
+        let receiver = queue.begin_turn(number, now).receiver.expect("it accepts a lease");
+        (queue.present, queue.positions, self.stage) = (queue.present - 1, queue.positions + 1, Stage::Over);
+        self.queues.attached.fetch_add(1, Ordering::SeqCst);
+        let (queues, key, queue) = (self.queues.clone(), self.key.clone(), self.queue.clone());
+        Some((receiver, lease, Position { queues, key, queue, stage: Stage::HasTurn, is_attached: true }))
     }
 
     /// Leaves the line, or passes the turn to the next caller.
@@ -248,7 +288,10 @@ impl<S: Shared> Position<S> {
         }
         let mut queue = lock(&self.queue);
         if let Stage::Joined(number) | Stage::Waiting(number) = stage {
-            queue.line.remove(&number);
+            // A caller that was given the turn has it with another position.
+            if queue.line.remove(&number).is_none() {
+                return;
+            }
         } else {
             let before = queue.turns.leave(|| self.queues.context.clock.now());
             queue.pass_over(before);
@@ -332,10 +375,16 @@ impl<S: Shared> Drop for Position<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
     use futures::FutureExt;
 
     use super::*;
     use crate::testing::MemoryNodes;
+
+    impl Shared for () {
+        type Receiver = Infallible;
+    }
 
     fn queues() -> (Arc<Queues<()>>, Key) {
         (Queues::new(&MemoryNodes::seeded(1, 1).redlock().client.context), Key::of_lock("", b"a"))

@@ -57,6 +57,10 @@ pub enum Event {
     /// Like [`Release`](Event::Release), but another caller of this client goes next. So the nodes notify no
     /// other client.
     HandOff,
+    /// Sent by the holder instead of a release, right after
+    /// [`Claim::pass_to`](super::claim::Claim::pass_to) has given its lease to another claim. The nodes only
+    /// confirm the keys, and [`Notice::Released`] follows.
+    Pass,
     /// The caller gives up before it has received the lock. The claim deletes all its keys, even during
     /// `hold_at_least`.
     Abandon,
@@ -222,7 +226,7 @@ fn is_refused_permanently(answer: &Answer, config: &LockConfig) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ReleaseOutcome {
-    /// A majority of the nodes had the key until now, and deleted it.
+    /// A majority of the nodes had the key until now, and deleted it, or kept it for the next local holder.
     Released,
     /// The lock had already ended: the keys had expired or were deleted.
     Expired,
@@ -247,17 +251,17 @@ impl fmt::Display for ReleaseOutcome {
 impl ReleaseOutcome {
     /// Evaluates a round of releases. Returns `None` while missing answers can still change the result.
     pub fn of(round: &Round, quorum: Quorum) -> Option<ReleaseOutcome> {
-        let deleted = round.count(|answer| matches!(answer, Answer::Deleted { .. }));
+        let found = round.count(|answer| matches!(answer, Answer::Deleted { .. } | Answer::Kept { .. }));
         let foreign = round.count(|answer| matches!(answer, Answer::Foreign));
         let silent = round.count_missing_votes();
 
-        if deleted >= quorum.majority() {
+        if found >= quorum.majority() {
             Some(ReleaseOutcome::Released)
         } else if foreign > quorum.tolerated_failures() {
             Some(ReleaseOutcome::TakenOver)
         } else if !round.is_complete() {
             None
-        } else if deleted + silent >= quorum.majority() || silent > quorum.tolerated_failures() {
+        } else if found + silent >= quorum.majority() || silent > quorum.tolerated_failures() {
             // A silent node may have had the key.
             Some(ReleaseOutcome::Unknown)
         } else {

@@ -193,7 +193,7 @@ fn is_yes(answer: &Answer) -> bool {
             | Answer::TokenRaised
             | Answer::Present
     );
-    has_key || matches!(answer, Answer::Deleted { .. } | Answer::Proclaimed)
+    has_key || matches!(answer, Answer::Deleted { .. } | Answer::Kept { .. } | Answer::Proclaimed)
 }
 
 /// What one node replied.
@@ -406,6 +406,7 @@ impl NodeReply {
             Answer::Missing => "without the key",
             Answer::Foreign => "taken by another client",
             Answer::Deleted { .. } => "released",
+            Answer::Kept { .. } => "kept for the next caller",
             Answer::Proclaimed => "stored",
             Answer::Seen(Some(_)) | Answer::OnWaitList(Some(_)) | Answer::Followed(..) => "locked",
             Answer::Seen(None) | Answer::OnWaitList(None) | Answer::Removed(None) => "free",

@@ -12,7 +12,8 @@
 //!
 //! **Hand-off.** A release hands the lock over to the next local caller, and the nodes notify no other
 //! client. If other clients are waiting, such a series ends after `MAX_HAND_OFFS` hand-offs or after
-//! `MAX_SERIES`. Then the nodes notify one of them.
+//! `MAX_SERIES`. Then the nodes notify one of them. A hand-off can [pass the lease](super::claim::passing)
+//! itself, and counts the same then.
 //!
 //! **Slice.** Next to the nodes, waking another process costs more than a short use of the lock. So a client
 //! whose whole cycle is shorter than `MAX_CYCLE` hands the lock off to its own next call, for one `SLICE`. If
@@ -200,6 +201,18 @@ impl Turns {
             !has_next_caller && self.others_wait && is_quick && now < self.slice_began + SLICE;
         let hands_off = self.expects_caller || has_next_caller && (!self.others_wait || is_within_limits);
         self.series = hands_off.then_some(Series { began, hand_offs: hand_offs.saturating_add(1) });
+        hands_off
+    }
+
+    /// Ends a turn by passing its lease to the next local caller, if a release would hand the lock off.
+    /// Otherwise, changes nothing and returns `false`.
+    pub fn count_pass(&mut self, now: Instant) -> bool {
+        let mut after = *self;
+        after.end_turn(now);
+        let hands_off = after.decide_hand_off(true, now);
+        if hands_off {
+            *self = after;
+        }
         hands_off
     }
 

@@ -8,6 +8,7 @@ use crate::api::lock::inspect::{Inspection, Question};
 use crate::api::lock::kind::Kind;
 use crate::api::lock::reserved::check_not_reserved;
 use crate::client::call::Call;
+use crate::client::claim::won::WonLock;
 use crate::client::claim::{CheckedLock, Purpose};
 use crate::client::kinds::{mutex, rwlock};
 use crate::client::request::{Access, LockRequest};
@@ -65,6 +66,18 @@ use crate::error::{AcquireError, InspectError};
 ///   order, and can starve. If only notifications are missing, they poll, but keep their order.
 /// * Clients of another library can starve on a busy lock, but never become a second holder for that reason.
 ///
+/// # A busy lock
+///
+/// If another caller of the same client waits, a short hold can *pass the lock on*: that caller begins at
+/// once, without a round trip. The former holder only confirms the keys, so `Ok` from `release` or `run`
+/// still means that it held the lock until then. Both callers need a plain mutex with the same settings and
+/// metadata, with renewal, and without `hold_at_least` and `hold_at_most`. A panic or cancelled work passes
+/// nothing.
+///
+/// One acquisition serves up to 65 holds, which begin within ten round trips (5 to 50 ms, and at most 1 % of
+/// the ttl). They share the value of the keys, and the [`acquire_report`](Guard::acquire_report). So do not
+/// use that value to tell holds apart.
+///
 /// # Futures and settings
 ///
 /// The futures of a mutex do not borrow it. So you can write `redlock.mutex("a").acquire()` in a `select!`,
@@ -85,6 +98,14 @@ pub struct Mutex {
     pub(crate) request: Arc<LockRequest>,
 }
 
+impl Mutex {
+    fn guard(&self, won: WonLock) -> Guard {
+        let mut guard = Guard::new(won);
+        guard.may_pass = self.request.access == Access::Mutex;
+        guard
+    }
+}
+
 impl Kind for Mutex {
     type State = Inspection;
 
@@ -103,7 +124,7 @@ impl Kind for Mutex {
             Access::Read => call.run(rwlock::read).await,
             Access::Write => call.run(rwlock::write).await,
         };
-        won.map(Guard::new)
+        won.map(|won| self.guard(won))
     }
 
     async fn try_once(&self) -> Result<Guard, AcquireError> {
@@ -113,7 +134,7 @@ impl Kind for Mutex {
             Access::Mutex | Access::Read => call.run(mutex::try_acquire).await,
             Access::Write => call.run(rwlock::try_write).await,
         };
-        won.map(Guard::new)
+        won.map(|won| self.guard(won))
     }
 
     async fn ask(&self, question: Question) -> Result<Inspection, InspectError> {

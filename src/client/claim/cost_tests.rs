@@ -28,7 +28,7 @@ fn counted_client() -> (Redlock, impl Fn() -> usize) {
 
 /// Guarantee: Order of waiters
 #[tokio::test(start_paused = true)]
-async fn tasks_of_one_client_take_turns_with_two_requests_per_node() {
+async fn tasks_of_one_client_take_turns_with_about_one_request_per_node() {
     const TASKS: usize = 64;
     const TURNS: usize = 10;
     let ((redlock, commands), order) = (counted_client(), RefCell::new(Vec::new()));
@@ -40,7 +40,8 @@ async fn tasks_of_one_client_take_turns_with_two_requests_per_node() {
         }
     };
     join_all((0..TASKS).map(take_turns)).await;
-    assert_eq!(commands(), TASKS * TURNS * 2 * NODES);
+    // Each hold ends with a confirmation or a release. One lease serves about one turn of all tasks.
+    assert_eq!(commands(), (TASKS * TURNS + TURNS) * NODES);
     assert_eq!(order.take(), Vec::from_iter(0..TASKS).repeat(TURNS));
 }
 

@@ -13,8 +13,12 @@ use crate::protocol::wire::Answer;
 use crate::system::sync::lock;
 
 impl ActiveClaim {
-    pub(super) fn run(&self, Effects { wakes_callers, ends_hold, position, to_log, deliveries }: Effects) {
+    pub(super) fn run(&self, effects: Effects) {
+        let Effects { wakes_callers, ends_hold, position, must_check_keys, to_log, deliveries } = effects;
         drop(position);
+        if let Some(holder) = must_check_keys {
+            holder.changed();
+        }
         if wakes_callers {
             self.changed.notify_waiters();
         }

@@ -4,8 +4,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 use crate::client::call::Call;
 use crate::client::cause::{Cause, SharedCause};
+use crate::client::claim::passing::LeaseReceiver;
 use crate::client::claim::won::WonLock;
 use crate::client::claim::{ActiveClaim, CheckedLock, Purpose};
 use crate::client::queue::Position;
@@ -25,7 +28,7 @@ use crate::system::sync;
 const MAX_TIMEOUTS_TO_FIRST_RESULT: u32 = 6;
 
 pub(crate) async fn acquire(call: Arc<Call>) -> Result<WonLock, AcquireError> {
-    take(&call, &call.lock).await
+    take_or_receive(&call, &call.lock, call.lock.purpose == Purpose::Plain).await
 }
 
 pub(crate) async fn try_acquire(call: Arc<Call>) -> Result<WonLock, AcquireError> {
@@ -33,7 +36,16 @@ pub(crate) async fn try_acquire(call: Arc<Call>) -> Result<WonLock, AcquireError
 }
 
 /// Waits for a lock until the deadline of the call.
-pub(crate) async fn take(call: &Call, lock: &CheckedLock) -> Result<WonLock, AcquireError> {
+pub(crate) fn take(call: &Call, lock: &CheckedLock) -> impl Future<Output = Result<WonLock, AcquireError>> {
+    take_or_receive(call, lock, false)
+}
+
+/// With `accepts_lease`, a local holder can [pass](crate::client::claim::passing) its lease to this call.
+async fn take_or_receive(
+    call: &Call,
+    lock: &CheckedLock,
+    accepts_lease: bool,
+) -> Result<WonLock, AcquireError> {
     let (queues, mut max_waiters) = (&call.request.client.locks, call.request.max_waiters);
     call.observe(|| {
         Observed::WaitsFor(if lock.purpose == Purpose::Gate { &call.lock.key } else { &lock.key })
@@ -42,9 +54,23 @@ pub(crate) async fn take(call: &Call, lock: &CheckedLock) -> Result<WonLock, Acq
         let position = match queues.try_enter(&lock.key) {
             Some(position) => position,
             None => {
-                let mut position = call.join(queues, &lock.key);
-                call.wait_for_turn(&mut position, max_waiters, || call.request.local_error(&lock.key))
-                    .await?;
+                let (mut position, (channel, passed)) = (call.join(queues, &lock.key), oneshot::channel());
+                if accepts_lease {
+                    position.accept_lease(LeaseReceiver { lock: lock.clone(), channel });
+                }
+                let why = || call.request.local_error(&lock.key);
+                tokio::select! {
+                    biased;
+                    turn = call.wait_for_turn(&mut position, max_waiters, why) => turn?,
+                    Ok(won) = passed => {
+                        if won.receive_lease() {
+                            return begin_hold(&call.request, won);
+                        }
+                        // The caller keeps its place, and asks the nodes.
+                        max_waiters = usize::MAX;
+                        continue;
+                    }
+                }
                 position
             }
         };
@@ -55,6 +81,15 @@ pub(crate) async fn take(call: &Call, lock: &CheckedLock) -> Result<WonLock, Acq
             result => return result,
         }
     }
+}
+
+fn begin_hold(request: &LockRequest, won: WonLock) -> Result<WonLock, AcquireError> {
+    // `shutdown` marks the client as closed before it lists the held locks. It may have missed this lock.
+    if request.client.is_closed() {
+        return Err(AcquireError::Closed);
+    }
+    won.begin_hold(&request.group);
+    Ok(won)
 }
 
 /// Acquires a lock if it is free, and gives up at `end`. If another local caller is asking the nodes, its
@@ -154,7 +189,7 @@ impl Turn {
         deadline: AcquireDeadline,
         call: Option<&Call>,
     ) -> Result<WonLock, AcquireError> {
-        let LockRequest { client, namespace, group, .. } = request;
+        let LockRequest { client, namespace, .. } = request;
         let CheckedLock { key, signature, config, purpose } = lock;
         client.context.wait_for_reconnects(deadline.ends_at()).await;
         // `shutdown` does not wait for a caller that has entered the queue too late, so this caller must not
@@ -200,18 +235,13 @@ impl Turn {
             None => acquire.await,
         };
         let won = won.map_err(|cause| cause.into_error(key, request.now()))?;
-        // `shutdown` marks the client as closed before it lists the held locks. It may have missed this lock.
-        if client.is_closed() {
-            return Err(AcquireError::Closed);
-        }
         if let Some(yielded_for) = yield_time {
             won.record_yield(yielded_for);
         }
         if self.waits == Waiting::InQueue && !deadline.is_once() {
             won.record_win(self.waits_since);
         }
-        won.begin_hold(group);
-        Ok(won)
+        begin_hold(request, won)
     }
 }
 

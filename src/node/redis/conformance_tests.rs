@@ -359,6 +359,7 @@ fn queue() -> impl Strategy<Value = Vec<TraceStep>> {
                 .prop_map(|(key, value, ttl, fence, shared_config)| Command::Propose { key, value, ttl, fence, shared_config }),
             5 => (lock(), value(), notify())
                 .prop_map(move |(key, value, notify)| Command::Release { key, value, linger, retry_for, notify }),
+            3 => (lock(), value()).prop_map(|(key, value)| Command::Confirm { key, value }),
             2 => lock().prop_map(|key| Command::LeaveWaitList { key }),
             1 => lock().prop_map(|key| Command::JoinWaitList { key, waited: Duration::ZERO }),
             1 => (Just(key.with(Usage::Admitted)), value(), ttl()).prop_map(|(key, value, ttl)| Command::Acquire { key, value, ttl }),
@@ -548,10 +549,11 @@ fn hand_over() -> impl Strategy<Value = Vec<TraceStep>> {
         let commands = [
             Command::Acquire { key: key.clone(), value: value.clone(), ttl },
             Command::JoinWaitList { key: key.clone(), waited: Duration::ZERO },
+            Command::Confirm { key: key.clone(), value: value.clone() },
             Command::Release { key, value, linger, retry_for, notify },
         ];
         // The holder and the waiter must be different clients.
-        let asked_by = [!in_full, in_full, !in_full];
+        let asked_by = [!in_full, in_full, !in_full, !in_full];
         let acts = asked_by.into_iter().zip(commands).map(|(in_full, command)| Act::Ask { in_full, command });
         acts.map(TraceStep::Act).collect()
     })
@@ -590,6 +592,7 @@ fn command() -> impl Strategy<Value = Command> {
         8 => (key(), 0..4u64).prop_map(|(key, millis)| {
             Command::JoinWaitList { key, waited: Duration::from_millis(millis) }
         }),
+        2 => (key(), value()).prop_map(|(key, value)| Command::Confirm { key, value }),
         1 => key().prop_map(|key| Command::LeaveWaitList { key }),
         3 => key().prop_map(|key| Command::Inspect { key }),
         2 => (key(), any::<bool>()).prop_map(|(key, adopts)| {
@@ -792,7 +795,7 @@ struct Played {
 impl Played {
     /// Checks that rare answers occurred, too. Only with enough test sequences.
     fn assert_all_was_seen(&self) {
-        const ALL: [&str; 51] = [
+        const ALL: [&str; 53] = [
             "all granted at once",
             "some granted at once",
             "queued",
@@ -834,6 +837,8 @@ impl Played {
             "granted",
             "healed",
             "in its last millisecond",
+            "kept",
+            "kept, and others wait",
             "missing",
             "nothing to remove",
             "present",
@@ -1206,6 +1211,8 @@ fn kind(act: &Act, said: &Said) -> Option<&'static str> {
         Answer::Foreign => "foreign",
         Answer::Deleted { others_wait: false } => "deleted",
         Answer::Deleted { others_wait: true } => "deleted, and others wait",
+        Answer::Kept { others_wait: false } => "kept",
+        Answer::Kept { others_wait: true } => "kept, and others wait",
         Answer::OnWaitList(None) => "enlisted",
         Answer::OnWaitList(Some(_)) => "enlisted behind a holder",
         Answer::Queued(report) if report.is_reserved => "queued, and reserved",

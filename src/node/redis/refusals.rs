@@ -112,7 +112,9 @@ fn is_same_kind(one: &Command, other: &Command) -> bool {
 
 fn deserves_warning(command: &Command, refusal: &Refusal) -> bool {
     // These keep no caller waiting. `diagnose` peeks even if the Redis user is not meant for fenced locks.
-    if matches!(command, Command::Release { .. } | Command::LeaveWaitList { .. }) || command.is_peek() {
+    if matches!(command, Command::Release { .. } | Command::Confirm { .. } | Command::LeaveWaitList { .. })
+        || command.is_peek()
+    {
         return false;
     }
     match refusal {

@@ -305,6 +305,44 @@ async fn refused_batch_is_not_repeated_after_its_releases() {
     assert_eq!(rig.calls().await, [""; 0]);
 }
 
+fn confirm(name: &str) -> Command {
+    Command::Confirm { key: key(name), value: Value::from_wire(name.as_bytes()) }
+}
+
+/// Behind the release, it would find no key.
+#[tokio::test(start_paused = true)]
+async fn refused_confirmation_gets_the_answer_of_the_release_that_overtook_it() {
+    for (reply, expected) in [(":1\r\n", Answer::Deleted { others_wait: false }), (":0\r\n", Answer::Missing)]
+    {
+        let mut rig = Rig::new();
+        rig.send(&[confirm("a"), release("b", NotifyNext::No), release("a", NotifyNext::No)]).await;
+        rig.reply(&format!("{NOSCRIPT}:-1\r\n")).await;
+        assert_eq!(rig.answers(), [Answer::Foreign.into()], "the release of another lock");
+        rig.reply(reply).await;
+        assert_eq!(rig.calls().await, [""; 0]);
+        assert_eq!(rig.answers(), [expected.clone().into(), expected.into()]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overtaken_confirmation_fails_with_its_connection() {
+    let mut rig = Rig::new();
+    rig.send(&[confirm("a"), release("a", NotifyNext::No)]).await;
+    rig.reply(NOSCRIPT).await;
+    rig.reconnect(Ending::Lost, None);
+    assert_eq!(rig.answers(), vec![Answer::Unknown(Unknown::ConnectionLost).into(); 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_confirmation_is_repeated_before_a_waiting_release() {
+    let mut rig = Rig::new();
+    // A refusal is the simplest way to let the release wait.
+    rig.send(&[release("a", NotifyNext::No), confirm("a")]).await;
+    rig.server.write_all(NOSCRIPT.repeat(2).as_bytes()).await.expect("an open connection");
+    let calls = rig.calls().await;
+    assert!(calls.len() == 2 && calls[0].ends_with(" keep"), "{calls:?}");
+}
+
 /// The client repeats it without the wait list. After its release, that would leave a key that nobody holds.
 #[tokio::test(start_paused = true)]
 async fn refused_attempt_in_turn_is_repeated_only_before_its_release() {

@@ -113,7 +113,9 @@ impl Readiness {
         let purpose = match command.vote_check() {
             // If a release finds the key, the key existed until now. It does not matter what other locks the
             // node has lost.
-            _ if matches!(command, Command::Release { .. }) => return answer.reply.into(),
+            _ if matches!(command, Command::Release { .. } | Command::Confirm { .. }) => {
+                return answer.reply.into();
+            }
             VoteCheck::ByClient if is_vote || command.key().is_witnessed() => Use::Plain,
             VoteCheck::ByClient => Use::Read,
             // The node has decided itself whether it has restarted.

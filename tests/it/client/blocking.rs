@@ -343,3 +343,36 @@ fn job_of_a_thread_follows_its_settings() {
     assert_eq!(failed.expect("a majority"), Once::Ran(Err("declined")));
     assert_eq!(job("1").run(|_| ()).expect("a majority"), Once::Skipped(Skipped::Done));
 }
+
+/// A lease that is passed on keeps its value. The drop of a blocking guard ends the hold on another thread,
+/// which does not panic.
+#[test]
+fn thread_passes_its_lease_on_unless_it_panics() {
+    let nodes = memory_nodes(1);
+    // A lease is young for 50 ms then.
+    nodes.delay(0, Duration::from_millis(10));
+    let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
+    let mutex = redlock.mutex("busy");
+    let shares_its_value = |panics: bool| {
+        let first = mutex.acquire().expect("free");
+        let value = mutex.inspect().expect("it answers").value().map(<[u8]>::to_vec);
+        thread::scope(|scope| {
+            let next = scope.spawn(|| {
+                let _guard = mutex.acquire().expect("its turn");
+                mutex.inspect().expect("it answers").value().map(<[u8]>::to_vec)
+            });
+            // A round trip, in which the other thread usually joins the queue.
+            mutex.inspect().expect("it answers");
+            let end = AssertUnwindSafe(move || {
+                let _guard = first;
+                if panics {
+                    std::panic::resume_unwind(Box::new(()));
+                }
+            });
+            assert_eq!(std::panic::catch_unwind(end).is_err(), panics);
+            next.join().expect("no panic") == value
+        })
+    };
+    assert!((0..50).any(|_| shares_its_value(false)));
+    assert!(!(0..5).any(|_| shares_its_value(true)));
+}

@@ -10,6 +10,7 @@ use redlock_quorum::Redlock;
 
 pub(crate) const PLAIN: &str = "busy";
 pub(crate) const FENCED: &str = "busy-fenced";
+const PASSED: &str = "busy-passed";
 
 /// Longer than a failover, a slot migration and the waits after them.
 const PROGRESS: Duration = Duration::from_secs(60);
@@ -34,6 +35,18 @@ impl Busy {
         for (lock, kind) in [(PLAIN, Kind::Mutex), (FENCED, Kind::Fenced)] {
             let turn = Turn { wait, pause, ..Turn::new(lock, kind) };
             self.load.add(client, &format!("client {}", self.clients), repeat((turn, work)));
+        }
+        // These callers pass their leases to each other.
+        let (turn, work) = (
+            Turn { wait, pause, ..Turn::new(PASSED, Kind::Mutex) },
+            Work::Uninterrupted(Duration::from_millis(1)),
+        );
+        for caller in 0..3 {
+            self.load.add(
+                client,
+                &format!("caller {caller} of client {}", self.clients),
+                repeat((turn.clone(), work)),
+            );
         }
         self.clients += 1;
     }

@@ -408,6 +408,31 @@ async fn server_without_scripts_receives_them_again() {
     cluster.assert_nothing_left().await;
 }
 
+/// Many holds share a lease, so the release of one can overtake the repeated confirmation of another.
+#[tokio::test]
+async fn busy_lock_confirms_each_hold_while_scripts_are_flushed() {
+    for nodes in [1, NODES] {
+        let cluster = Cluster::start(nodes).await;
+        let mutex = cluster.redlock().await.mutex("busy");
+        let caller = async |_| {
+            for _ in 0..5 {
+                let guard = promptly(mutex.acquire()).await.expect("its turn");
+                tokio::task::yield_now().await;
+                promptly(guard.release()).await.expect("the lock was held");
+            }
+        };
+        for callers in (2..8).cycle().take(30) {
+            let first = acquired(mutex.clone()).await;
+            let flush = async {
+                type_into(&cluster.servers, &["SCRIPT FLUSH"]).await;
+                promptly(first.release()).await.expect("the lock was held");
+            };
+            tokio::join!(join_all((0..callers).map(caller)), flush);
+        }
+        cluster.assert_nothing_left().await;
+    }
+}
+
 #[tokio::test]
 async fn extension_with_a_missing_script_is_not_resent_after_release() {
     let cluster = Cluster::start(1).await;

@@ -93,7 +93,8 @@ async fn hand_over_within_a_client_takes_one_round_trip() {
     in_each_case(async |[lock, _]| {
         let guard = lock.acquire().await.expect("free");
         let next = tokio::spawn(lock.acquire());
-        sleep(HOLD).await;
+        // A young lease would be passed on without a round trip.
+        sleep(HOLD * 4).await;
         let released_at = Instant::now();
         drop(guard);
         let _guard = next.await.expect("no panic").expect("handed over");

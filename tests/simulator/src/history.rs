@@ -66,6 +66,8 @@ pub struct Reached {
     pub won_again: u64,
     /// Locks won right after another client had released, and had notified a waiter.
     pub handed_over: u64,
+    /// Nodes that were asked to confirm a lease that was passed on.
+    pub confirmations: u64,
     /// Locks won by a reader while another reader held the lock.
     pub shared: u64,
     /// Jobs that a client reported as done.
@@ -90,6 +92,7 @@ impl Reached {
         self.failed += other.failed;
         self.won_again += other.won_again;
         self.handed_over += other.handed_over;
+        self.confirmations += other.confirmations;
         self.shared += other.shared;
         self.done += other.done;
         self.skipped += other.skipped;
@@ -100,6 +103,7 @@ impl Reached {
             Note::Sent { command, .. } => {
                 self.sent += 1;
                 self.in_turn += u64::from(command.key().is_in_turn());
+                self.confirmations += u64::from(matches!(command, Command::Confirm { .. }));
                 self.raised += u64::from(matches!(command, Command::Raise { .. }));
                 self.allowed_votes += u64::from(matches!(command, Command::AllowVoting { .. }));
                 self.outvoted +=
@@ -154,6 +158,13 @@ pub fn random_with_other_settings(seed: u64, most: usize) -> History {
 pub fn random_with_lost_keys(seed: u64, most: usize) -> History {
     let scope = Arc::new(Scope::drawn_with_lost_keys(seed));
     live(&scope, &mut Seeded::new(seed), most)
+}
+
+/// Runs a random history in which holders pass their leases to other callers of their clients.
+pub fn random_with_passes(seed: u64, most: usize) -> History {
+    let mut scope = Scope::drawn(seed, FaultClass::for_plain_locks(seed), None);
+    scope.pass_leases();
+    live(&Arc::new(scope), &mut Seeded::new(seed), most)
 }
 
 /// Runs a random history in which a proxy hides restarts.

@@ -48,7 +48,7 @@ const fn mode(option: &'static str, help: &'static str, history: fn(u64, usize) 
 }
 
 #[rustfmt::skip]
-const MODES: [Mode; 16] = [
+const MODES: [Mode; 17] = [
     mode("--plain", "locks without fencing tokens (the default)",
         |seed, steps| random(seed, FaultClass::for_plain_locks(seed), None, steps)),
     mode("--fences", "locks with fencing tokens",
@@ -59,6 +59,7 @@ const MODES: [Mode; 16] = [
     mode("--vanishing-keys", "the same, and keys vanish early: two holders must have different tokens",
         history::random_with_vanishing_keys),
     mode("--elections", "candidates of an election", history::random_with_elections),
+    mode("--passes", "holders pass their leases to other callers of their clients", history::random_with_passes),
     mode("--jobs", "clients run a job once", history::random_with_jobs),
     mode("--readers", "some clients share the lock as readers", history::random_with_readers),
     mode("--deleted-readers", "the same, and an operator deletes the lock", history::random_with_deleted_readers),

@@ -175,6 +175,8 @@ pub struct StepWeights {
     pub release: u32,
     /// A holder hands its lock over to another caller of the same client.
     pub hand_off: u32,
+    /// A holder passes its lease to another caller of the same client, or else hands its lock over.
+    pub pass_lease: u32,
     /// A future is dropped.
     pub abandon: u32,
     /// A client connects.
@@ -639,6 +641,15 @@ impl Scope {
         SharedConfig::of(&config.nodes, config.quorum, config.max_ttl)
     }
 
+    /// Lets holders pass their leases on, to callers that want the first of the options. The second one keeps
+    /// its drawn settings, which can forbid that.
+    pub(super) fn pass_leases(&mut self) {
+        let config = Arc::make_mut(&mut self.options[0].config);
+        (config.renewal, config.hold_at_most, config.hold_at_least) =
+            (Renewal::WhileHeld, Duration::MAX, Duration::ZERO);
+        (self.weather.pass_lease, self.weather.alarm) = (self.weather.release * 10, 2);
+    }
+
     /// Turns renewals off, and makes releases rare.
     pub(super) fn keep_to_the_end(&mut self) {
         for wish in &mut self.options {
@@ -871,6 +882,7 @@ impl Small {
                 alarm: u32::from(self.alarms),
                 release: 1,
                 hand_off: 0,
+                pass_lease: 0,
                 abandon: u32::from(self.abandons),
                 dial: 1,
                 breaks: self.breaks.min(1),
@@ -938,6 +950,7 @@ impl StepWeights {
             alarm: chance.one_of(&[0, 0, 2]),
             release: chance.one_of(&[1, 5, 20]),
             hand_off: chance.one_of(&[0, 0, 10]),
+            pass_lease: 0,
             abandon: chance.one_of(&[0, 1, 5]),
             dial: 30,
             breaks: chance.one_of(&[0, 0, 1, 5]),

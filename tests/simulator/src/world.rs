@@ -119,6 +119,7 @@ impl World {
             Step::Look => self.check_all_witnesses(),
             Step::Release { client } => self.tell(client, &Event::Release),
             Step::HandOff { client } => self.hand_off(client),
+            Step::PassLease { client } => self.pass_lease(client),
             Step::Abandon { client } => self.tell(client, &Event::Abandon),
             Step::Connect { client, node } => self.dial(client, node),
             Step::Break { client, node } => {

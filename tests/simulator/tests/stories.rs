@@ -152,6 +152,7 @@ impl Stage {
             ["changed"] => vec![Event::KeyChanged],
             ["release"] => vec![Event::Release],
             ["hand-off"] => vec![Event::HandOff],
+            ["pass"] => vec![Event::Pass],
             ["abandon"] => vec![Event::Abandon],
             ["revoke"] => vec![Event::Revoke],
             ["extend", ttl] => {
@@ -216,6 +217,7 @@ impl Stage {
             Command::Release { .. } => {
                 matches!(answer, "deleted" | "deleted,others-wait" | "missing" | "foreign")
             }
+            Command::Confirm { .. } => matches!(answer, "kept" | "kept,others-wait" | "missing" | "foreign"),
             Command::JoinWaitList { .. } if answer == "listed" || answer.starts_with("listed,sees:") => true,
             Command::Enqueue { .. } if answer.starts_with("queued:") => true,
             Command::Inspect { .. } | Command::JoinWaitList { .. } | Command::Enqueue { .. } => {
@@ -252,6 +254,8 @@ impl Stage {
             "foreign" => Answer::Foreign,
             "deleted" => Answer::Deleted { others_wait: false },
             "deleted,others-wait" => Answer::Deleted { others_wait: true },
+            "kept" => Answer::Kept { others_wait: false },
+            "kept,others-wait" => Answer::Kept { others_wait: true },
             "delisted" => Answer::LeftWaitList,
             "listed" => Answer::OnWaitList(None),
             "free" => Answer::Seen(None),
@@ -426,6 +430,7 @@ fn in_words(command: &Command) -> String {
             };
             format!("RELEASE {}{pending_releases}{notify}", attempt(value))
         }
+        Command::Confirm { value, .. } => format!("CONFIRM {}", attempt(value)),
         Command::JoinWaitList { waited, .. } if waited.is_zero() => "JOIN WAIT LIST".to_owned(),
         Command::JoinWaitList { waited, .. } => format!("JOIN WAIT LIST, waited {waited:?}"),
         Command::Enqueue { place: Place { ticket: Some(ticket), window, .. }, .. } => {

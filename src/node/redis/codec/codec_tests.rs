@@ -111,7 +111,10 @@ fn release_names_the_wait_list_only_if_it_is_needed() {
     let (enlist, leave) = (&commands()[3], Command::LeaveWaitList { key: Key::of_lock("redlock", b"k") });
     let value = "00000000000000000000000000000001:w";
     let open = WaitListAccess::NotifiedOn("c");
+    let confirm = Command::Confirm { key: on_the_wire().0, value: on_the_wire().1 };
     for (command, lists, expected) in [
+        (&confirm, open, format!("3 redlock:k redlock#wait:k redlock#held {value}  keep")),
+        (&confirm, WaitListAccess::Forbidden, format!("2 redlock:k redlock#held {value}  keep")),
         (&release(NotifyNext::No), open, format!("2 redlock:k redlock#held {value}")),
         (&release(NotifyNext::Yes), open, format!("3 redlock:k redlock#wait:k redlock#held {value} c")),
         (

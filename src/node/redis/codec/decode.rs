@@ -188,6 +188,7 @@ fn decode_plain(command: &Command, reply: Wire) -> Answer {
         (Command::Extend { .. }, Wire::Int(2)) => Answer::Restored,
         (Command::Release { .. }, Wire::Int(1)) => Answer::Deleted { others_wait: false },
         (Command::Release { .. }, Wire::Int(2)) => Answer::Deleted { others_wait: true },
+        (Command::Confirm { .. }, Wire::Int(said @ (1 | 2))) => Answer::Kept { others_wait: said == 2 },
         (Command::LeaveWaitList { .. }, Wire::Int(-1 | 0)) => Answer::LeftWaitList,
         (Command::LeaveWaitList { .. }, reply) => {
             sighting(&reply).map_or(UNEXPECTED_REPLY, |_| Answer::LeftWaitList)
@@ -202,6 +203,7 @@ fn decode_plain(command: &Command, reply: Wire) -> Answer {
             Command::Extend { .. }
             | Command::Raise { .. }
             | Command::Release { .. }
+            | Command::Confirm { .. }
             | Command::Proclaim { .. },
             Wire::Int(said @ (0 | -1)),
         ) => {

@@ -179,6 +179,15 @@ pub(crate) fn encode(
                 out.number(linger.as_millis());
             }
         }
+        Command::Confirm { key, value } => {
+            match lists {
+                WaitListAccess::Forbidden => RELEASE.call_on(key, call, 3, out),
+                _ => RELEASE.call_on_list(key, call, 3, out),
+            }
+            out.part(value.as_bytes());
+            out.part(b"");
+            out.part(b"keep");
+        }
         Command::Enqueue { key, place } if !channel.is_empty() => {
             ENQUEUE.call(call, 4, PLACE_ARGUMENTS, out);
             out.part(key.as_bytes());

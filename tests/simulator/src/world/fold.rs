@@ -363,6 +363,7 @@ fn hash_command(command: &Command, hasher: &mut impl Hasher) {
         Command::AllowVoting { nonce, next_nonce, floor, shared_config, key: _ } => {
             (10_u8, nonce, next_nonce, floor, shared_config).hash(hasher);
         }
+        Command::Confirm { .. } => unreachable!("a scope with passes is not folded"),
         Command::Exists { .. } | Command::Proclaim { .. } | Command::Follow { .. } => {
             unreachable!("no claim's command")
         }

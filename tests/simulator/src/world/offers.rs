@@ -78,6 +78,8 @@ impl World {
                     if phase == Phase::Held && client.begun < self.scope.most_claims {
                         offer(weather.hand_off, Step::HandOff { client: index });
                     }
+                    // In any phase, because the rule must refuse a lost lock.
+                    offer(weather.pass_lease, Step::PassLease { client: index });
                     if phase == Phase::Held && wish.extensions < self.scope.most_extensions {
                         offer(weather.extend, Step::Extend { client: index });
                         offer(weather.alarm, Step::Alarm { client: index });

@@ -76,6 +76,11 @@ pub enum Step {
         /// The client.
         client: ClientIndex,
     },
+    /// The same, but the holder passes its lease to that caller if the rule allows it.
+    PassLease {
+        /// The client.
+        client: ClientIndex,
+    },
     /// The future of an acquire call is dropped before it completes.
     Abandon {
         /// The client.
@@ -241,6 +246,9 @@ impl fmt::Display for Step {
             Step::Look => f.write_str("all clients look at the witness"),
             Step::Release { client } => write!(f, "c{} releases", client + 1),
             Step::HandOff { client } => write!(f, "c{} hands off to another caller of its own", client + 1),
+            Step::PassLease { client } => {
+                write!(f, "c{} offers its lease to another caller of its own", client + 1)
+            }
             Step::Abandon { client } => write!(f, "c{} gives up wanting", client + 1),
             Step::Connect { client, node } => write!(f, "c{} connects to n{}", client + 1, node + 1),
             Step::Break { client, node } => {
@@ -279,6 +287,7 @@ impl fmt::Display for Note {
                     Command::CheckMarker { .. } => ("CHECK MARKER", None),
                     Command::Extend { value, .. } => ("EXTEND", Some(value)),
                     Command::Release { value, .. } => ("RELEASE", Some(value)),
+                    Command::Confirm { value, .. } => ("CONFIRM", Some(value)),
                     Command::JoinWaitList { .. } => ("JOIN WAIT LIST", None),
                     Command::Enqueue { .. } => ("ENQUEUE", None),
                     Command::LeaveWaitList { .. } => ("LEAVE WAIT LIST", None),
