@@ -28,6 +28,7 @@ type order struct {
 	Callers    int
 	SharedLock *string `json:"shared_lock"`
 	Hold       int64
+	Pause      int64
 }
 
 type call struct {
@@ -53,7 +54,7 @@ func main() {
 	must(err)
 	calls := inParallel(order.Callers, func(caller int) []call {
 		if order.SharedLock != nil {
-			return compete(client, *order.SharedLock, order.Hold, end)
+			return compete(client, *order.SharedLock, order.Hold, order.Pause, end)
 		}
 		return useFreeLocks(context.Background(), client, caller, func(int) bool { return now() < end })
 	})
@@ -79,13 +80,16 @@ func useFreeLocks(turn context.Context, client client, caller int, goesOn func(c
 	return calls
 }
 
-func compete(client client, name string, hold, end int64) (calls []call) {
+func compete(client client, name string, hold, pause, end int64) (calls []call) {
 	turn, cancel := context.WithDeadline(context.Background(), time.UnixMicro(end))
 	defer cancel()
-	for now() < end {
+	for {
+		time.Sleep(time.Duration(pause) * time.Microsecond)
+		if now() >= end {
+			return calls
+		}
 		calls = append(calls, use(turn, client, name, hold))
 	}
-	return calls
 }
 
 func use(turn context.Context, client client, name string, hold int64) call {

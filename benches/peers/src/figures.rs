@@ -8,7 +8,8 @@ const MIN_CALLS_FOR_PERCENTILE: usize = 500;
 
 /// One measurement of one peer.
 pub struct Turn {
-    pub calls: Vec<Call>,
+    /// The calls of each process.
+    pub processes: Vec<Vec<Call>>,
     pub callers: usize,
     pub start: u64,
     pub end: u64,
@@ -17,8 +18,8 @@ pub struct Turn {
 impl Turn {
     /// Locks per second. Divides by the time of the calls, because a single one can outlast the turn.
     pub fn rate(&self) -> f64 {
-        let locks = self.calls.iter().filter(|call| call.held.is_some() && !call.failed).count();
-        let micros: u64 = self.calls.iter().map(|call| call.ended - call.began).sum();
+        let locks = count_locks(self.calls());
+        let micros: u64 = self.calls().map(|call| call.ended - call.began).sum();
         (locks * self.callers) as f64 * 1e6 / micros as f64
     }
 
@@ -42,8 +43,16 @@ impl Turn {
     }
 
     fn holds(&self) -> impl Iterator<Item = [u64; 2]> {
-        self.calls.iter().filter_map(|call| call.held)
+        self.calls().filter_map(|call| call.held)
     }
+
+    fn calls(&self) -> impl Iterator<Item = &Call> {
+        self.processes.iter().flatten()
+    }
+}
+
+fn count_locks<'a>(calls: impl IntoIterator<Item = &'a Call>) -> usize {
+    calls.into_iter().filter(|call| call.held.is_some() && !call.failed).count()
 }
 
 pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
@@ -79,12 +88,24 @@ pub fn longest_wait(turns: &[Turn]) -> String {
     format!("{prefix}{}", millis(wait(longest)))
 }
 
+/// The smallest and the largest share of the locks of a turn that one process got.
+pub fn shares(turns: &[Turn]) -> String {
+    let (mut min, mut max) = (100.0, 0.0);
+    for turn in turns {
+        for process in &turn.processes {
+            let percent = 100.0 * count_locks(process) as f64 / count_locks(turn.calls()) as f64;
+            (min, max) = (percent.min(min), percent.max(max));
+        }
+    }
+    format!("{min:.0} to {max:.0} %")
+}
+
 /// The percentage of locks that were acquired while a call that began at least `lead` microseconds earlier still
 /// waited. With one caller in each process, that call belongs to another process.
 pub fn percent_overtaking(turns: &[Turn], lead: u64) -> f64 {
     let (mut locks, mut overtaking) = (0, 0);
     for turn in turns {
-        let mut calls: Vec<_> = turn.calls.iter().collect();
+        let mut calls: Vec<_> = turn.calls().collect();
         calls.sort_unstable_by_key(|call| call.began);
         let mut older = calls.iter().peekable();
         let mut older_wait_until = 0;
@@ -115,7 +136,7 @@ pub fn failures(turns: &[Turn]) -> String {
 }
 
 fn calls(turns: &[Turn]) -> impl Iterator<Item = &Call> {
-    turns.iter().flat_map(|turn| &turn.calls)
+    turns.iter().flat_map(Turn::calls)
 }
 
 fn millis(micros: u64) -> String {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use redis::IntoConnectionInfo;
 use redis::io::tcp::TcpSettings;
-use redlock_quorum::{FencedGuard, Guard, Redlock, RestartProtection};
-use rslock::{Lock, LockManager};
+use redlock_quorum::{Redlock, RestartProtection};
+use rslock::LockManager;
 
 use crate::Result;
 
@@ -13,12 +13,8 @@ use crate::Result;
 const TTL: Duration = Duration::from_secs(10);
 
 pub trait Library: Clone + Send + Sync + 'static {
-    type Held: Send;
-
-    /// Waits until the lock is free. Returns `None` after an error.
-    fn acquire(&self, name: &str) -> impl Future<Output = Option<Self::Held>> + Send;
-    /// Returns `false` after an error.
-    fn release(&self, held: Self::Held) -> impl Future<Output = bool> + Send;
+    /// Waits until the lock is free, and holds it during `work`. Returns `false` after an error.
+    fn hold(&self, name: &str, work: impl Future<Output = ()> + Send) -> impl Future<Output = bool> + Send;
 }
 
 pub async fn redlock(nodes: &[String]) -> Result<Redlock> {
@@ -32,14 +28,32 @@ pub async fn bare_redlock(nodes: &[String]) -> Result<Redlock> {
 }
 
 impl Library for Redlock {
-    type Held = Guard;
-
-    async fn acquire(&self, name: &str) -> Option<Guard> {
-        self.mutex(name).acquire().await.ok()
-    }
-
-    async fn release(&self, guard: Guard) -> bool {
+    async fn hold(&self, name: &str, work: impl Future<Output = ()> + Send) -> bool {
+        let Ok(guard) = self.mutex(name).acquire().await else { return false };
+        work.await;
         guard.release().await.is_ok()
+    }
+}
+
+/// redlock-quorum with `run` instead of a guard.
+#[derive(Clone)]
+pub struct Run(pub Redlock);
+
+impl Library for Run {
+    async fn hold(&self, name: &str, work: impl Future<Output = ()> + Send) -> bool {
+        self.0.mutex(name).run(|_| work).await.is_ok()
+    }
+}
+
+/// redlock-quorum with a guard that is dropped, so that the caller does not wait for the release.
+#[derive(Clone)]
+pub struct Dropped(pub Redlock);
+
+impl Library for Dropped {
+    async fn hold(&self, name: &str, work: impl Future<Output = ()> + Send) -> bool {
+        let Ok(_guard) = self.0.mutex(name).acquire().await else { return false };
+        work.await;
+        true
     }
 }
 
@@ -48,13 +62,9 @@ impl Library for Redlock {
 pub struct Fenced(pub Redlock);
 
 impl Library for Fenced {
-    type Held = FencedGuard;
-
-    async fn acquire(&self, name: &str) -> Option<FencedGuard> {
-        self.0.fenced_mutex(name).acquire().await.ok()
-    }
-
-    async fn release(&self, guard: FencedGuard) -> bool {
+    async fn hold(&self, name: &str, work: impl Future<Output = ()> + Send) -> bool {
+        let Ok(guard) = self.0.fenced_mutex(name).acquire().await else { return false };
+        work.await;
         guard.release().await.is_ok()
     }
 }
@@ -72,14 +82,10 @@ pub fn rslock(nodes: &[String], nodelay: bool, max_backoff: Duration) -> Result<
 }
 
 impl Library for LockManager {
-    type Held = Lock;
-
-    async fn acquire(&self, name: &str) -> Option<Lock> {
-        self.lock(name, TTL).await.ok()
-    }
-
     /// rslock does not report whether a release has failed.
-    async fn release(&self, lock: Lock) -> bool {
+    async fn hold(&self, name: &str, work: impl Future<Output = ()> + Send) -> bool {
+        let Ok(lock) = self.lock(name, TTL).await else { return false };
+        work.await;
         self.unlock(&lock).await;
         true
     }

@@ -22,7 +22,8 @@ use crate::tables::Table;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const USAGE: &str = "usage: benches/peers/run [network|contention|loopback|process|persistence [TEXT]]";
+const USAGE: &str = "usage: benches/peers/run [TABLE [TEXT] | --write TABLE], where TABLE is \
+                     network, contention, loopback, busy or persistence";
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -31,6 +32,7 @@ fn main() -> Result<()> {
     match arguments[..] {
         [] => write_page(),
         ["--work", order] => work::perform(&serde_json::from_str(order)?),
+        ["--write", table] => page::write(table, &measure(&[named(table)?], "")?[0]),
         [table] => measure(&[named(table)?], "").map(drop),
         [table, only] => measure(&[named(table)?], only).map(drop),
         _ => Err(USAGE.into()),

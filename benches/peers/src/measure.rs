@@ -16,12 +16,16 @@ use crate::monitor::Monitor;
 use crate::network::{Layout, Network};
 use crate::work::{Call, Order, Peer, now};
 
+/// How long the occasional caller of [`Load::Busy`] sleeps before each call.
+const OCCASIONAL_PAUSE: Duration = Duration::from_millis(50);
+
 #[derive(Clone, Copy)]
 pub enum Load {
     /// One process, and a new lock name for each call.
     Free { callers: usize },
-    /// One process, whose callers want the same lock, and release it at once.
-    Shared { callers: usize },
+    /// One lock, and so many callers in each process. With `occasional`, a further process has one caller
+    /// that pauses between its calls, and the turn keeps only those calls.
+    Busy { processes: usize, callers: usize, hold: Duration, occasional: bool },
     /// One lock. Each process asks for it again as soon as it has released it.
     Contended { processes: usize, hold: Duration },
 }
@@ -29,7 +33,8 @@ pub enum Load {
 impl Load {
     pub fn callers(self) -> usize {
         match self {
-            Load::Free { callers } | Load::Shared { callers } => callers,
+            Load::Free { callers } => callers,
+            Load::Busy { processes, callers, .. } => processes * callers,
             Load::Contended { processes, .. } => processes,
         }
     }
@@ -53,8 +58,14 @@ impl Case {
     /// The first cells of the row.
     pub fn cells(self) -> String {
         match self.load {
-            Load::Free { callers } | Load::Shared { callers } => {
-                format!("{} | {callers}", self.layout.cells())
+            Load::Free { callers } => format!("{} | {callers}", self.layout.cells()),
+            Load::Busy { processes, callers, occasional, .. } => {
+                let round_trip = self
+                    .layout
+                    .round_trip
+                    .map_or("loopback".into(), |time| format!("{} ms", time.as_millis()));
+                let processes = if processes > 1 { format!("{processes} × ") } else { String::new() };
+                format!("{round_trip} | {processes}{callers}{}", if occasional { " + 1" } else { "" })
             }
             Load::Contended { processes, .. } => format!("{} | {processes} processes", self.layout.cells()),
         }
@@ -94,14 +105,22 @@ impl Case {
         let nodes = network.heal(self.layout).await?;
         // An earlier turn may have left its keys behind.
         let shared_lock = Some(format!("shared/{}", now()));
-        let (processes, order) = match self.load {
-            Load::Free { callers } => (1, Order { peer, nodes, callers, shared_lock: None, hold: 0 }),
-            Load::Shared { callers } => (1, Order { peer, nodes, callers, shared_lock, hold: 0 }),
-            Load::Contended { processes, hold } => {
-                (processes, Order { peer, nodes, callers: 1, shared_lock, hold: hold.as_micros() as u64 })
-            }
+        let order = |callers, hold: Duration, pause: Duration| {
+            let [hold, pause] = [hold, pause].map(|time| time.as_micros() as u64);
+            Order { peer, nodes: nodes.clone(), callers, shared_lock: shared_lock.clone(), hold, pause }
         };
-        let mut children = (0..processes).map(|_| spawn(&order)).collect::<Result<Vec<_>>>()?;
+        let orders = match self.load {
+            Load::Free { callers } => {
+                vec![Order { shared_lock: None, ..order(callers, Duration::ZERO, Duration::ZERO) }]
+            }
+            Load::Busy { processes, callers, hold, occasional } => {
+                let mut orders = vec![order(callers, hold, Duration::ZERO); processes];
+                orders.extend(occasional.then(|| order(1, hold, OCCASIONAL_PAUSE)));
+                orders
+            }
+            Load::Contended { processes, hold } => vec![order(1, hold, Duration::ZERO); processes],
+        };
+        let mut children = orders.iter().map(spawn).collect::<Result<Vec<_>>>()?;
         for child in &mut children {
             let ready = timeout(PROMPT, child.stdout.as_mut().expect("piped").read_u8()).await;
             ready.map_err(|_| format!("{peer:?}: the warm-up hangs"))??;
@@ -113,16 +132,19 @@ impl Case {
         for child in &mut children {
             child.stdin.as_mut().expect("piped").write_all(format!("{end}\n").as_bytes()).await?;
         }
-        let mut calls = Vec::new();
+        let mut processes = Vec::new();
         for child in children {
             let output = timeout(PROMPT, child.wait_with_output()).await;
             let output = output.map_err(|_| format!("{peer:?}: the turn hangs"))??;
-            calls.extend(serde_json::from_slice::<Vec<Call>>(&output.stdout)?);
+            processes.push(serde_json::from_slice::<Vec<Call>>(&output.stdout)?);
         }
 
-        let turn = Turn { calls, callers: self.load.callers(), start, end };
-        if order.shared_lock.is_some() && turn.has_overlap() {
+        let mut turn = Turn { processes, callers: self.load.callers(), start, end };
+        if orders[0].shared_lock.is_some() && turn.has_overlap() {
             return Err(format!("{peer:?}: two holds overlap").into());
+        }
+        if let Load::Busy { processes, occasional: true, .. } = self.load {
+            turn = Turn { processes: turn.processes.split_off(processes), callers: 1, ..turn };
         }
         Ok(turn)
     }
@@ -131,7 +153,9 @@ impl Case {
 fn program_of(peer: Peer) -> Result<PathBuf> {
     match peer {
         Peer::Redsync { .. } | Peer::Rueidislock | Peer::Redislock => Ok("target/go-peers".into()),
-        Peer::Mutex | Peer::BareMutex | Peer::Fenced | Peer::Rslock { .. } => Ok(std::env::current_exe()?),
+        Peer::Mutex | Peer::Run | Peer::Dropped | Peer::BareMutex | Peer::Fenced | Peer::Rslock { .. } => {
+            Ok(std::env::current_exe()?)
+        }
     }
 }
 

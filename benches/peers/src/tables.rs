@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::Result;
 use crate::disk::{Persistence, time_flushes};
 use crate::figures::{
-    Turn, failures, longest_wait, median, median_rate, percent_overtaking, percentile_99, quartiles,
+    Turn, failures, longest_wait, median, median_rate, percent_overtaking, percentile_99, quartiles, shares,
 };
 use crate::library::redlock;
 use crate::measure::{Case, Load};
@@ -43,11 +43,12 @@ pub enum Table {
     Network,
     Contention,
     Loopback,
-    Process,
+    Busy,
     Persistence,
 }
 
 pub struct Row {
+    /// In `busy`, this has one line for each figure.
     pub line: String,
     /// Follows the line in the terminal, but not on the page.
     pub remark: String,
@@ -58,14 +59,14 @@ pub struct Row {
 
 impl Table {
     pub const ALL: [Table; 5] =
-        [Table::Network, Table::Contention, Table::Loopback, Table::Process, Table::Persistence];
+        [Table::Network, Table::Contention, Table::Loopback, Table::Busy, Table::Persistence];
 
     pub fn name(self) -> &'static str {
         match self {
             Table::Network => "network",
             Table::Contention => "contention",
             Table::Loopback => "loopback",
-            Table::Process => "process",
+            Table::Busy => "busy",
             Table::Persistence => "persistence",
         }
     }
@@ -84,9 +85,9 @@ impl Table {
                 "| servers | callers | redlock-quorum | rslock | ratio | ratio without thread and restart protection |\n\
                  |--:|--:|--:|--:|--:|--:|"
             }
-            Table::Process => {
-                "| servers | callers | redlock-quorum | rueidislock | ratio | bsm/redislock | ratio |\n\
-                 |--:|--:|--:|--:|--:|--:|--:|"
+            Table::Busy => {
+                "| round trip | callers | figure | `release` | `run` | dropped guard | rslock | redsync | rueidislock | bsm/redislock |\n\
+                 |--:|--:|---|--:|--:|--:|--:|--:|--:|--:|"
             }
             Table::Persistence => {
                 "| servers | callers | persistence | redlock-quorum | ratio to rslock | flush in ms |\n\
@@ -100,7 +101,7 @@ impl Table {
             Table::Network => network_cases(),
             Table::Contention => contention_cases(),
             Table::Loopback => loopback_cases(),
-            Table::Process => process_cases(),
+            Table::Busy => busy_cases(),
             Table::Persistence => persistence_cases(),
         }
     }
@@ -108,7 +109,7 @@ impl Table {
     pub fn first_cells(self, case: Case) -> String {
         match self {
             Table::Persistence => format!("{} | {}", case.cells(), case.persistence.cell()),
-            Table::Network | Table::Contention | Table::Loopback | Table::Process => case.cells(),
+            Table::Network | Table::Contention | Table::Loopback | Table::Busy => case.cells(),
         }
     }
 
@@ -139,7 +140,10 @@ impl Table {
                 let (cells, remark) = loopback_cells(case, network).await?;
                 (cells, None, remark)
             }
-            Table::Process => (process_cells(case, network).await?, None, String::new()),
+            Table::Busy => {
+                let line = busy_lines(case, network).await?.join("\n");
+                return Ok(Row { line, remark: String::new(), case, percent_of_limit: None });
+            }
             Table::Persistence => (persistence_cells(case, network).await?, None, String::new()),
         };
         let line = format!("| {} | {} |", self.first_cells(case), cells.join(" | "));
@@ -236,11 +240,9 @@ fn contention_cases() -> Vec<Case> {
 
 /// Also returns the remark of the row.
 async fn contention_cells(case: Case, network: &mut Network) -> Result<(Vec<String>, String)> {
-    // A short backoff finds a free lock sooner, and a long one splits fewer votes.
-    let backoffs = [case.load.callers() as u64 * 1_000, DEFAULT_BACKOFF];
+    let backoffs = backoffs(case);
     let rslock = backoffs.map(|max_backoff| Peer::Rslock { nodelay: true, max_backoff });
     let redsync = backoffs.map(|max_backoff| redsync(case.layout, true, max_backoff));
-    let in_use = |turns: &[Turn]| median(turns.iter().map(Turn::percent_in_use));
 
     // With under 100 locks per second, `MONITOR` costs too little to need a turn of its own.
     let (mutex, commands_per_lock) = case.monitored_turn(network).await?;
@@ -292,19 +294,78 @@ fn rslock_on_loopback(nodelay: bool) -> Peer {
     Peer::Rslock { nodelay, max_backoff: DEFAULT_BACKOFF }
 }
 
-fn process_cases() -> Vec<Case> {
-    let case = |callers| Case::new(Layout::loopback(1), Load::Shared { callers }, SHORT_TURN);
-    vec![case(2), case(10)]
+fn busy_cases() -> Vec<Case> {
+    let mut cases = Vec::new();
+    for callers in [2, 10, 64] {
+        let load = Load::Busy { processes: 1, callers, hold: Duration::ZERO, occasional: false };
+        cases.push(Case::new(Layout::loopback(1), load, SHORT_TURN));
+    }
+    for (processes, occasional, millis) in [(1, false, 500), (4, false, 1000), (1, true, 1000)] {
+        let load = Load::Busy { processes, callers: 8, hold: Duration::from_millis(1), occasional };
+        cases.push(Case::new(Layout { servers: 1, ..CONTENDED }, load, Duration::from_millis(millis)));
+    }
+    cases
 }
 
-async fn process_cells(case: Case, network: &mut Network) -> Result<Vec<String>> {
-    let [ours, others @ ..] =
-        case.rounds(network, PAIRS, [Peer::Mutex, Peer::Rueidislock, Peer::Redislock]).await?;
-    let mut cells = vec![rate_and_wait(&ours)];
-    for other in others {
-        cells.extend([if_run(&other, rate_and_wait), if_run(&other, |other| ratio(&ours, other))]);
+async fn busy_lines(case: Case, network: &mut Network) -> Result<Vec<String>> {
+    let [short_backoff, long_backoff] = backoffs(case);
+    let peers = [
+        Peer::Mutex,
+        Peer::Run,
+        Peer::Dropped,
+        Peer::Rslock { nodelay: true, max_backoff: short_backoff },
+        Peer::Rslock { nodelay: true, max_backoff: long_backoff },
+        redsync(case.layout, true, short_backoff),
+        redsync(case.layout, true, long_backoff),
+        Peer::Rueidislock,
+        Peer::Redislock,
+    ];
+    let on_loopback = case.layout.round_trip.is_none();
+    // With nine peers, `PAIRS` rounds would take too long.
+    let rounds = if on_loopback { 21 } else { 3 };
+    let [
+        release,
+        run,
+        dropped,
+        rslock_short,
+        rslock_long,
+        redsync_short,
+        redsync_long,
+        rueidislock,
+        redislock,
+    ] = case.rounds(network, rounds, peers).await?;
+    let rslock = better([rslock_short, rslock_long], median_rate);
+    let redsync = better([redsync_short, redsync_long], median_rate);
+    let columns = [release, run, dropped, rslock, redsync, rueidislock, redislock];
+
+    let line =
+        |figure: &str, cells: &[String]| format!("| {} | {figure} | {} |", case.cells(), cells.join(" | "));
+    let of_all = |figure, cell: fn(&[Turn]) -> String| {
+        line(figure, &columns.each_ref().map(|turns| if_run(turns, cell)))
+    };
+    if let Load::Busy { occasional: true, .. } = case.load {
+        return Ok(vec![of_all("longest wait in ms", |turns| longest_wait(turns) + &failures(turns))]);
     }
-    Ok(cells)
+    let mut lines = vec![of_all("rate", rate_and_wait)];
+    if on_loopback {
+        let [release, run, dropped, rslock, go @ ..] = &columns;
+        let go = go.iter().filter(|turns| !turns.is_empty());
+        let best_go = go.max_by(|one, other| median_rate(one).total_cmp(&median_rate(other)));
+        for (figure, other) in
+            [("ratio to Go", best_go.map_or(&[][..], Vec::as_slice)), ("ratio to rslock", rslock)]
+        {
+            let mut cells =
+                [release, run, dropped].map(|ours| if_run(other, |other| ratio(ours, other))).to_vec();
+            cells.resize(columns.len(), String::new());
+            lines.push(line(figure, &cells));
+        }
+    } else {
+        lines.push(of_all("in use", |turns| format!("{:.0} %", in_use(turns))));
+    }
+    if let Load::Busy { processes: 2.., .. } = case.load {
+        lines.push(of_all("shares", shares));
+    }
+    Ok(lines)
 }
 
 fn persistence_cases() -> Vec<Case> {
@@ -328,6 +389,11 @@ async fn persistence_cells(case: Case, network: &mut Network) -> Result<Vec<Stri
     Ok(vec![rate_and_wait(&ours), ratio(&ours, &rslock), short(median(flushes) * 1e3)])
 }
 
+/// A short backoff finds a free lock sooner, and a long one splits fewer votes.
+fn backoffs(case: Case) -> [u64; 2] {
+    [case.load.callers() as u64 * 1_000, DEFAULT_BACKOFF]
+}
+
 fn redsync(layout: Layout, fail_fast: bool, max_backoff: u64) -> Peer {
     // Between regions, the timeout must also cover a new connection. Otherwise, it is just enough for the distant server.
     let timeout = if layout.round_trip == REGIONS { 200_000 } else { 50_000 };
@@ -336,6 +402,10 @@ fn redsync(layout: Layout, fail_fast: bool, max_backoff: u64) -> Peer {
 
 fn if_run<'a>(turns: &'a [Turn], cell: impl Fn(&'a [Turn]) -> String) -> String {
     if turns.is_empty() { "not run".to_owned() } else { cell(turns) }
+}
+
+fn in_use(turns: &[Turn]) -> f64 {
+    median(turns.iter().map(Turn::percent_in_use))
 }
 
 fn rate_and_wait(turns: &[Turn]) -> String {

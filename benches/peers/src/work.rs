@@ -3,6 +3,8 @@
 //! It gets an [`Order`] as an argument, warms up, and prints an empty line. Then it reads a line with the time at which to
 //! stop, works, and prints its [`Call`]s. All data is JSON, and all times are in microseconds.
 
+use std::pin::pin;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::Result;
-use crate::library::{Fenced, Library, bare_redlock, redlock, rslock};
+use crate::library::{Dropped, Fenced, Library, Run, bare_redlock, redlock, rslock};
 use crate::timer::Timer;
 
 /// For each caller. They open the connections, and load the scripts.
@@ -21,6 +23,8 @@ const WARM_UP_CALLS: usize = 10;
 #[serde(tag = "library")]
 pub enum Peer {
     Mutex,
+    Run,
+    Dropped,
     BareMutex,
     Fenced,
     Rslock { nodelay: bool, max_backoff: u64 },
@@ -29,7 +33,7 @@ pub enum Peer {
     Redislock,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Order {
     pub peer: Peer,
     pub nodes: Vec<String>,
@@ -38,6 +42,8 @@ pub struct Order {
     pub shared_lock: Option<String>,
     /// How long the shared lock is held.
     pub hold: u64,
+    /// How long a caller sleeps before each call for the shared lock.
+    pub pause: u64,
 }
 
 /// An acquire and its release, in Unix time.
@@ -59,6 +65,8 @@ pub fn now() -> u64 {
 pub async fn perform(order: &Order) -> Result<()> {
     match order.peer {
         Peer::Mutex => perform_with(redlock(&order.nodes).await?, order).await,
+        Peer::Run => perform_with(Run(redlock(&order.nodes).await?), order).await,
+        Peer::Dropped => perform_with(Dropped(redlock(&order.nodes).await?), order).await,
         Peer::BareMutex => perform_with(bare_redlock(&order.nodes).await?, order).await,
         Peer::Fenced => perform_with(Fenced(redlock(&order.nodes).await?), order).await,
         Peer::Rslock { nodelay, max_backoff } => {
@@ -77,12 +85,11 @@ async fn perform_with(client: impl Library, order: &Order) -> Result<()> {
 
     let mut input = std::io::stdin().lines();
     let end: u64 = input.next().ok_or("no time to stop")??.parse()?;
+    let [hold, pause] = [order.hold, order.pause].map(Duration::from_micros);
     let mut callers = JoinSet::new();
     for caller in 0..order.callers {
         match order.shared_lock.clone() {
-            Some(name) => {
-                callers.spawn(compete(client.clone(), name, Duration::from_micros(order.hold), end))
-            }
+            Some(name) => callers.spawn(compete(client.clone(), name, hold, pause, end)),
             None => callers.spawn(use_free_locks(client.clone(), caller, move |_| now() < end)),
         };
     }
@@ -96,31 +103,40 @@ async fn use_free_locks(client: impl Library, caller: usize, goes_on: impl Fn(us
     let mut calls = Vec::new();
     while goes_on(calls.len()) {
         let began = now();
-        let (held, failed) = match client.acquire(&format!("{process}/{caller}/{began}")).await {
-            Some(lock) => (Some([now(); 2]), !client.release(lock).await),
-            None => (None, true),
-        };
+        let mut held = None;
+        let work = async { held = Some([now(); 2]) };
+        let failed = !client.hold(&format!("{process}/{caller}/{began}"), work).await;
         calls.push(Call { began, held, ended: now(), failed });
     }
     calls
 }
 
-async fn compete(client: impl Library, name: String, hold: Duration, end: u64) -> Vec<Call> {
+async fn compete(client: impl Library, name: String, hold: Duration, pause: Duration, end: u64) -> Vec<Call> {
     let mut timer = Timer::new().expect("enough descriptors");
     let mut calls = Vec::new();
-    while now() < end {
+    loop {
+        // The pause comes first, so that an occasional caller finds the lock already busy.
+        timer.sleep_until(Instant::now() + pause).await.expect("a valid timer");
         let began = now();
-        let left = Duration::from_micros(end.saturating_sub(began));
-        let (held, failed) = match timeout(left, client.acquire(&name)).await {
-            Ok(Some(lock)) => {
-                let acquired = now();
+        if began >= end {
+            return calls;
+        }
+        let left = Duration::from_micros(end - began);
+        let (acquired, finished) = (OnceLock::new(), OnceLock::new());
+        let failed = {
+            let mut call = pin!(client.hold(&name, async {
+                acquired.get_or_init(now);
                 timer.sleep_until(Instant::now() + hold).await.expect("a valid timer");
-                (Some([acquired, now()]), !client.release(lock).await)
+                finished.get_or_init(now);
+            }));
+            // The end of the turn ends a wait, but not a hold.
+            match timeout(left, &mut call).await {
+                Ok(succeeded) => !succeeded,
+                Err(_) => acquired.get().is_some() && !call.await,
             }
-            Ok(None) => (None, true),
-            Err(_still_waiting) => (None, false),
         };
+        // `run` cancels the work if the lock is lost. Then only the start of the hold is known.
+        let held = acquired.get().map(|from| [*from, *finished.get().unwrap_or(from)]);
         calls.push(Call { began, held, ended: now(), failed });
     }
-    calls
 }
