@@ -69,14 +69,17 @@ use crate::error::{AcquireError, InspectError};
 /// # A busy lock
 ///
 /// If another caller of the same client waits, a short hold can *pass the lock on*: that caller begins at
-/// once, without a round trip. The former holder only confirms the keys, so `Ok` from `release` or `run`
-/// still means that it held the lock until then. Both callers need a plain mutex with the same settings and
-/// metadata, with renewal, and without `hold_at_least` and `hold_at_most`. A panic or cancelled work passes
-/// nothing.
+/// once, without a round trip, and goes on with the same keys. The former holder only confirms them, and its
+/// `release` or `run` awaits the replies, so it reports a loss as after an ordinary release.
 ///
-/// One acquisition serves up to 65 holds, which begin within ten round trips (5 to 50 ms, and at most 1 % of
-/// the ttl). They share the value of the keys, and the [`acquire_report`](Guard::acquire_report). So do not
-/// use that value to tell holds apart.
+/// * Both callers need a plain mutex with renewal, and without `hold_at_least` and `hold_at_most`. Their
+///   holder, metadata and other settings must be equal, but their `acquire_timeout`, `max_waiters` and `group`
+///   can differ. A panic or cancelled work passes nothing.
+/// * The lock is passed on at most 64 times, and only for ten round trips (5 to 50 ms) after the nodes have
+///   granted it. That time is also below 1 % of the ttl, so a short ttl slows a busy lock. While other
+///   clients wait, the limits above apply, too.
+/// * These holds share the value of the keys, and the [`acquire_report`](Guard::acquire_report). So do not use
+///   that value to tell holds apart.
 ///
 /// # Futures and settings
 ///
