@@ -74,3 +74,39 @@ impl Claim {
 fn youth(round_trip: Duration, usable: Duration) -> Duration {
     round_trip.saturating_mul(YOUNG_FOR_ROUND_TRIPS).clamp(MIN_YOUTH, MAX_YOUTH).min(usable / 100)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::protocol::claim::retry::AcquireDeadline;
+    use crate::protocol::event::{Event, RandomNumbers};
+    use crate::protocol::round::RoundId;
+    use crate::protocol::settings::LockOptions;
+    use crate::protocol::wire::{Answer, Key, LeaseId};
+
+    /// The next holder would begin with much less time than a new lock has.
+    #[test]
+    fn lease_that_was_won_when_its_renewal_was_due_is_not_passed() {
+        let options = LockOptions { node_timeout: Some(Duration::from_secs(5)), ..LockOptions::default() };
+        let config = Arc::new(options.check(&["n1".into()].into()).expect("valid settings"));
+        let (signature, start) = (Signature::new("w", None), Instant::from_nanos(0));
+        for (seconds, is_passed) in [(1, true), (4, false)] {
+            let mut claim =
+                Claim::new(Key::of_lock("", b"k"), signature.clone(), config.clone(), AcquireDeadline::Once);
+            let granted = Event::Answer { round: RoundId(0), node: 0, answer: Answer::Granted.into() };
+            let now = start + Duration::from_secs(seconds);
+            for (time, event) in [(start, Event::Tick), (now, granted)] {
+                claim.handle(
+                    time,
+                    event,
+                    &mut || RandomNumbers { lease_id: LeaseId(1), jitter: 0 },
+                    &mut Vec::new(),
+                );
+            }
+            assert!(claim.valid_until().is_some());
+            assert_eq!(claim.pass_to(&signature, &config, &mut Turns::new(now), now).is_some(), is_passed);
+        }
+    }
+}
