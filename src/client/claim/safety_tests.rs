@@ -256,3 +256,16 @@ async fn reconnect_does_not_check_all_locks_at_once() {
     assert_eq!(CHECKS.load(Ordering::Relaxed), LOCKS);
     assert!(guards.iter().all(|guard| !guard.is_lost()));
 }
+
+/// The renewal task has not told the former holder yet.
+#[tokio::test(start_paused = true)]
+async fn receiver_of_a_lease_restores_its_keys_after_an_earlier_reconnect() {
+    let redlock = MemoryNodes::seeded(3, 1).redlock();
+    let guard = redlock.mutex("a").acquire().await.expect("free");
+    let mut next = Box::pin(redlock.mutex("a").acquire());
+    assert!(futures::poll!(&mut next).is_pending());
+    redlock.client.claims.reconnected();
+    drop(guard);
+    let next = next.await.expect("passed");
+    assert!(next.last_report().to_string().contains("extended"), "{}", next.last_report());
+}

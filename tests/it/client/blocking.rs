@@ -345,34 +345,38 @@ fn job_of_a_thread_follows_its_settings() {
 }
 
 /// A lease that is passed on keeps its value. The drop of a blocking guard ends the hold on another thread,
-/// which does not panic.
+/// which knows nothing of a panic or a cancellation.
 #[test]
-fn thread_passes_its_lease_on_unless_it_panics() {
-    let nodes = memory_nodes(1);
+fn thread_passes_its_lease_on_unless_it_panics_or_is_cancelled() {
+    let (nodes, runtime) = (memory_nodes(1), new_runtime());
     // A lease is young for 50 ms then.
     nodes.delay(0, Duration::from_millis(10));
-    let redlock = nodes.builder().connect_blocking().expect("in-memory nodes");
-    let mutex = redlock.mutex("busy");
-    let shares_its_value = |panics: bool| {
+    let mutex = nodes.builder().connect_blocking().expect("in-memory nodes").mutex("busy");
+    let outer = runtime.block_on(async { memory_nodes(1).redlock().mutex("outer") });
+    let value = || mutex.inspect().expect("it answers").value().map(<[u8]>::to_vec);
+    let is_passed = |end: &dyn Fn(Guard)| {
         let first = mutex.acquire().expect("free");
-        let value = mutex.inspect().expect("it answers").value().map(<[u8]>::to_vec);
         thread::scope(|scope| {
-            let next = scope.spawn(|| {
-                let _guard = mutex.acquire().expect("its turn");
-                mutex.inspect().expect("it answers").value().map(<[u8]>::to_vec)
-            });
+            let next = scope.spawn(|| mutex.acquire().map(|_guard| value()));
             // A round trip, in which the other thread usually joins the queue.
-            mutex.inspect().expect("it answers");
-            let end = AssertUnwindSafe(move || {
-                let _guard = first;
-                if panics {
-                    std::panic::resume_unwind(Box::new(()));
-                }
-            });
-            assert_eq!(std::panic::catch_unwind(end).is_err(), panics);
-            next.join().expect("no panic") == value
+            let first_value = value();
+            let _ = std::panic::catch_unwind(AssertUnwindSafe(|| end(first)));
+            next.join().expect("no panic").expect("its turn") == first_value
         })
     };
-    assert!((0..50).any(|_| shares_its_value(false)));
-    assert!(!(0..5).any(|_| shares_its_value(true)));
+    let cancel = |inner: Guard| {
+        runtime.block_on(async {
+            let guard = outer.acquire().await.expect("free");
+            let handle = guard.handle();
+            let work = handle.run_until_lost(async move {
+                let _inner = inner;
+                drop(guard);
+                std::future::pending::<()>().await;
+            });
+            let _lost = work.await;
+        });
+    };
+    assert!((0..50).any(|_| is_passed(&drop)));
+    assert!(!(0..5).any(|_| is_passed(&|_guard| std::panic::resume_unwind(Box::new(())))));
+    assert!(!(0..5).any(|_| is_passed(&cancel)));
 }
