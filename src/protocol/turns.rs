@@ -211,7 +211,9 @@ impl Turns {
         after.end_turn(now);
         let hands_off = after.decide_hand_off(true, now);
         if hands_off {
-            *self = after;
+            // The holds of one lease are one cycle, so the last one can keep the lock for the former holders,
+            // which await their confirmations.
+            *self = Turns { cycle_began: self.cycle_began, ..after };
         }
         hands_off
     }

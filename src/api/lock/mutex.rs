@@ -78,6 +78,8 @@ use crate::error::{AcquireError, InspectError};
 /// * The lock is passed on at most 64 times, and only for ten round trips (5 to 50 ms) after the nodes have
 ///   granted it. That time is also below 1 % of the ttl, so a short ttl slows a busy lock. While other
 ///   clients wait, the limits above apply, too.
+/// * If the next caller is not polled, the client gives the lock back after 50 ms. While calls wait, use
+///   [`shutdown`](crate::Redlock::shutdown) before an exit, or the lock can stay until it expires.
 /// * These holds share the value of the keys, and the [`acquire_report`](Guard::acquire_report). So do not use
 ///   that value to tell holds apart.
 ///

@@ -263,9 +263,24 @@ async fn receiver_of_a_lease_restores_its_keys_after_an_earlier_reconnect() {
     let redlock = MemoryNodes::seeded(3, 1).redlock();
     let guard = redlock.mutex("a").acquire().await.expect("free");
     let mut next = Box::pin(redlock.mutex("a").acquire());
-    assert!(futures::poll!(&mut next).is_pending());
+    assert!(poll!(&mut next).is_pending());
     redlock.client.claims.reconnected();
     drop(guard);
     let next = next.await.expect("passed");
     assert!(next.last_report().to_string().contains("extended"), "{}", next.last_report());
+}
+
+/// After a suspend of the machine, the timer of the renewal task is late.
+/// Guarantee: One holder
+#[tokio::test(start_paused = true)]
+async fn passed_lease_that_has_expired_is_not_received() {
+    let redlock = MemoryNodes::seeded(3, 1).redlock();
+    let guard = redlock.mutex("a").acquire().await.expect("free");
+    let mut next = Box::pin(redlock.mutex("a").wait_forever().acquire());
+    assert!(poll!(&mut next).is_pending());
+    drop(guard);
+    // Only the first poll moves the clock, so no other task runs.
+    tokio::time::advance(Duration::from_millis(9_950)).now_or_never();
+    let next = next.await.expect("a new lease");
+    assert!(next.remaining() > Duration::from_secs(9), "{next:?}");
 }

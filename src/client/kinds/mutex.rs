@@ -44,7 +44,7 @@ pub(crate) fn take(call: &Call, lock: &CheckedLock) -> impl Future<Output = Resu
 async fn take_or_receive(
     call: &Call,
     lock: &CheckedLock,
-    accepts_lease: bool,
+    mut accepts_lease: bool,
 ) -> Result<WonLock, AcquireError> {
     let (queues, mut max_waiters) = (&call.request.client.locks, call.request.max_waiters);
     call.observe(|| {
@@ -66,8 +66,9 @@ async fn take_or_receive(
                         if won.receive_lease() {
                             return begin_hold(&call.request, won);
                         }
-                        // The caller keeps its place, and asks the nodes.
-                        max_waiters = usize::MAX;
+                        // The caller keeps its place, and asks the nodes. If it is polled slowly, it would
+                        // miss each further lease, too.
+                        (max_waiters, accepts_lease) = (usize::MAX, false);
                         continue;
                     }
                 }

@@ -251,7 +251,7 @@ async fn receiver_that_is_dropped_or_never_polled_gives_the_lease_back() {
         let start = Instant::now();
         next.take_if(|_| is_dropped);
         other.await.expect("no panic").expect("its turn").release().await.expect("held until now");
-        let limit = if is_dropped { ROUND_TRIP * 5 } else { Duration::from_millis(1_100) };
+        let limit = ROUND_TRIP * 5 + Duration::from_millis(if is_dropped { 0 } else { 50 });
         assert!(start.elapsed() < limit, "after {:?}", start.elapsed());
         if let Some(sleeper) = next {
             assert!(!was_passed(sleeper).await);
@@ -260,18 +260,30 @@ async fn receiver_that_is_dropped_or_never_polled_gives_the_lease_back() {
     }
 }
 
-/// Guarantee: One holder
+/// Guarantee: Order of waiters
 #[tokio::test(start_paused = true)]
-async fn receiver_that_is_polled_after_the_expiry_acquires_a_new_lease() {
-    let nodes = MemoryNodes::seeded(3, 1);
-    let mutex = nodes.redlock().mutex("a").ttl(Duration::from_millis(200));
+async fn slowly_polled_receiver_gets_a_new_lease_beside_busy_callers() {
+    let mutex = distant_nodes().redlock().mutex("a");
     let guard = mutex.acquire().await.expect("free");
-    let next = waiting(mutex.acquire());
+    let mut slow = waiting(mutex.acquire());
+    let busy = async |_| loop {
+        mutex.run(|_| sleep(HOLD)).await.expect("held");
+    };
+    let poll_slowly = async {
+        drop(guard);
+        for _ in 0..5 {
+            sleep(Duration::from_millis(100)).await;
+            if let Some(result) = (&mut slow).now_or_never() {
+                return result.expect("its turn");
+            }
+        }
+        panic!("it starves");
+    };
+    let guard = tokio::select! {
+        _ = join_all((0..20).map(busy)) => unreachable!("they never end"),
+        guard = poll_slowly => guard,
+    };
     guard.release().await.expect("held until now");
-    sleep(Duration::from_millis(300)).await;
-    let next = next.await.expect("its turn");
-    assert!(next.remaining() > Duration::from_millis(150), "{next:?}");
-    next.release().await.expect("held until now");
 }
 
 #[tokio::test(start_paused = true)]
@@ -280,10 +292,10 @@ async fn shutdown_gives_back_a_lease_that_was_not_received() {
     let redlock = nodes.redlock();
     let guard = redlock.mutex("a").acquire().await.expect("free");
     let next = waiting(redlock.mutex("a").acquire());
-    drop(guard);
-    let (_, next) = tokio::join!(biased; redlock.shutdown(Duration::from_secs(1)), next);
-    assert!(matches!(next, Err(AcquireError::Closed)), "{next:?}");
+    guard.release().await.expect("held until now");
+    assert!(redlock.shutdown(Duration::from_secs(1)).await.is_empty());
     nodes.assert_nothing_left();
+    assert!(matches!(next.await, Err(AcquireError::Closed)));
 }
 
 #[tokio::test(start_paused = true)]
