@@ -122,7 +122,8 @@ impl Inspection {
     }
 
     /// The raw value of the key in Redis, up to its first 1024 bytes. Use it to identify the locks of other
-    /// libraries. It identifies no hold, because the holds of a [busy lock](crate::Mutex#a-busy-lock) share it.
+    /// libraries. It identifies no hold, because the holds of a [busy lock](crate::Mutex#a-busy-lock) share
+    /// it.
     pub fn value(&self) -> Option<&[u8]> {
         self.value.as_ref().map(Value::as_bytes)
     }

@@ -73,15 +73,15 @@ use crate::error::{AcquireError, InspectError};
 /// `release` or `run` awaits the replies, so it reports a loss as after an ordinary release.
 ///
 /// * Both callers need a plain mutex with renewal, and without `hold_at_least` and `hold_at_most`. Their
-///   holder, metadata and other settings must be equal, but their `acquire_timeout`, `max_waiters` and `group`
-///   can differ. A panic or cancelled work passes nothing.
+///   holder, metadata and other settings must be equal, but their `acquire_timeout`, `max_waiters` and
+///   `group` can differ. A panic or cancelled work passes nothing.
 /// * The lock is passed on at most 64 times, and only for ten round trips (5 to 50 ms) after the nodes have
 ///   granted it. That time is also below 1 % of the ttl, so a short ttl slows a busy lock. While other
 ///   clients wait, the limits above apply, too.
 /// * If the next caller is not polled, the client gives the lock back after 50 ms. While calls wait, use
 ///   [`shutdown`](crate::Redlock::shutdown) before an exit, or the lock can stay until it expires.
-/// * These holds share the value of the keys, and the [`acquire_report`](Guard::acquire_report). So do not use
-///   that value to tell holds apart.
+/// * These holds share the value of the keys, and the [`acquire_report`](Guard::acquire_report). So do not
+///   use that value to tell holds apart.
 ///
 /// # Futures and settings
 ///

@@ -1,8 +1,9 @@
-//! Passes the lease of a holder to the next local caller, if the [rule](crate::protocol::claim::passing) allows
-//! that. The receiver gets a claim of its own, so the handles of the former holder look released.
+//! Passes the lease of a holder to the next local caller, if the [rule](crate::protocol::claim::passing)
+//! allows that. The receiver gets a claim of its own, so the handles of the former holder look released.
 //!
-//! The receiver may never be polled. So its claim is registered for renewals at once, and gives the lease back
-//! if the renewal task wakes it first, which is after 50 ms at the latest. `shutdown` waits for that, too.
+//! The receiver may never be polled. So its claim is registered for renewals at once, and gives the lease
+//! back if the renewal task wakes it first, which is after 50 ms at the latest. `shutdown` waits for that,
+//! too.
 
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 //! But the nodes cannot tell the callers of one client apart, so the next caller can go on with a copy of the
 //! claim: the same value, and the same end of the validity.
 //!
-//! It is not enough to skip the release. After an operator has deleted the keys, a series of short holds would
-//! overlap those of another client, and no holder would learn of it. So the former holder sends a
+//! It is not enough to skip the release. After an operator has deleted the keys, a series of short holds
+//! would overlap those of another client, and no holder would learn of it. So the former holder sends a
 //! [`Confirm`](crate::protocol::wire::Command::Confirm), and awaits the answers as those to a release. They
 //! also show whether other clients wait, so [`Turns`] ends a series of passes like one of hand-offs.
 //!

@@ -173,7 +173,7 @@ async fn unfinished_work_passes_nothing() {
         match end {
             "cancelled run" => assert!(tokio::time::timeout(limit, mutex.run(|_| work())).await.is_err()),
             "cancelled run_to_end" => {
-                assert!(tokio::time::timeout(limit, mutex.run_to_end(|_| work())).await.is_err())
+                assert!(tokio::time::timeout(limit, mutex.run_to_end(|_| work())).await.is_err());
             }
             "panic" => {
                 let guard = mutex.acquire().await.expect("free");
