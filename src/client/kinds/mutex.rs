@@ -58,7 +58,13 @@ async fn take_or_receive(
                 if accepts_lease {
                     position.accept_lease(LeaseReceiver { lock: lock.clone(), channel });
                 }
-                let why = || call.request.local_error(&lock.key);
+                let why = move || match call.request.local_error(&lock.key) {
+                    // The queue has no caller and no cause left if a lease for this call was given back.
+                    None if accepts_lease && !queues.is_taken(&lock.key) => {
+                        Some(Cause::LocalHolder.into_error(&lock.key, call.now()))
+                    }
+                    error => error,
+                };
                 tokio::select! {
                     biased;
                     turn = call.wait_for_turn(&mut position, max_waiters, why) => turn?,
